@@ -13,6 +13,8 @@ EVENT_ICONS = {
     "task_failed": ("✗", "red"),
     "task_attempt_failed": ("↻", "yellow"),
     "task_error": ("!", "red"),
+    "task_command_succeeded": ("✓", "green"),
+    "task_command_failed": ("!", "red"),
     "files_kept": ("!", "yellow"),
     "task_copied": ("→", "cyan"),
     "task_lost": ("↻", "bright_black"),

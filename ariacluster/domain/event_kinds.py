@@ -24,6 +24,8 @@ class Kind(StrEnum):
     TASK_CANCELED = "task_canceled"
     TASK_REMOVED = "task_removed"
     TASK_ERROR = "task_error"
+    TASK_COMMAND_SUCCEEDED = "task_command_succeeded"
+    TASK_COMMAND_FAILED = "task_command_failed"
     FILES_KEPT = "files_kept"
     NODE_JOINED = "node_joined"
     NODE_LEFT = "node_left"

@@ -74,6 +74,10 @@ def up(
     proxy: Annotated[str | None, typer.Option(help=config.help_text("proxy"), metavar="URL")] = None,
     ca_certificate: Annotated[str | None, typer.Option(help=config.help_text("ca_certificate"), metavar="FILE")] = None,
     check_certificate: Annotated[bool | None, typer.Option(help=config.help_text("check_certificate"))] = None,
+    on_arrival: Annotated[str | None, typer.Option(help=config.help_text("on_arrival"), metavar="COMMAND")] = None,
+    on_arrival_timeout: Annotated[
+        int | None, typer.Option(help=config.help_text("on_arrival_timeout"), metavar="SECONDS")
+    ] = None,
     log_level: Annotated[str | None, typer.Option(help=config.help_text("log_level"))] = None,
     log_format: Annotated[str | None, typer.Option(help=config.help_text("log_format"))] = None,
     config_file: Annotated[Path | None, typer.Option("--config", help="A TOML file with these settings.")] = None,

@@ -29,6 +29,7 @@ from ariacluster_node.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.aria2_rpc.notifications import Notifier
 from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.aria2_rpc.tell_status import StatusReader
+from ariacluster_node.arrivals.service import Arrivals
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
@@ -153,7 +154,8 @@ class Wiring:
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
         incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
-        return [self.event_hub.run, self.counters.run, incidents.run, self.home_networks.run]
+        arrivals = Arrivals(self.settings, self.replica, self.adapters.stored_files, self.adapters.clock)
+        return [self.event_hub.run, self.counters.run, incidents.run, arrivals.run, self.home_networks.run]
 
     def cluster_services(self) -> list[Service]:
         """List the background services that run while the node is in a cluster. They start again in the next one."""

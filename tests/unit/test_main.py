@@ -46,6 +46,8 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "proxy": (["--proxy", "http://me:pw@proxy:3128"], "http://me:pw@proxy:3128"),
     "ca_certificate": (["--ca-certificate", __file__], __file__),
     "check_certificate": (["--no-check-certificate"], False),
+    "on_arrival": (["--on-arrival", "sync"], "sync"),
+    "on_arrival_timeout": (["--on-arrival-timeout", "5"], 5),
     "log_level": (["--log-level", "debug"], "debug"),
     "log_format": (["--log-format", "json"], "json"),
 }

@@ -153,10 +153,7 @@ class _ControlConnection:
         refusal = await self._send(b"PASV\r\n")
         if not (port := refusal.port or (refusal.code != 421 and (await self._send(b"EPSV\r\n")).port)):
             return refusal
-        # The name may have several addresses, and only this one expects the data connection.
-        peer = (self._writer.get_extra_info("peername") or [""])[0]
-        addresses = [peer] if peer in self._route.addresses else self._route.addresses
-        transfer = FtpTransfer(self._route._replace(addresses=addresses), self._is_safe_to_end)
+        transfer = FtpTransfer(self._route.to_peer_of(self._writer), self._is_safe_to_end)
         self._download.ftp_transfers[self._address[0], port] = transfer
         return FtpReply(227, b"227 Entering Passive Mode (127,0,0,1,%d,%d)\r\n" % divmod(port, 256))
 

@@ -95,6 +95,11 @@ class Route(NamedTuple):
     destination: str = ""
     """The server's name or address for the proxy."""
 
+    def to_peer_of(self, writer: asyncio.StreamWriter) -> "Route":
+        """Return the way for FTP's data connections. A name may have several addresses, and only one expects them."""
+        peer = (writer.get_extra_info("peername") or [""])[0]
+        return self._replace(addresses=[peer]) if peer in self.addresses else self
+
 
 class Network:
     """Name lookups, certificates and connection pools, shared by all downloads.

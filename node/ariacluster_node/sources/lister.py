@@ -1,6 +1,7 @@
 """Find out which kind of source a link leads to, and list it."""
 
 import asyncio
+import importlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -14,6 +15,7 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Session
+from ariacluster_node.sources.ftp import list_ftp
 from ariacluster_node.sources.hugging_face import list_hugging_face
 from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
 from ariacluster_node.sources.interface import Listing
@@ -27,10 +29,18 @@ Source = Callable[[Walk], Awaitable[Listing]]
 DETECT_TIMEOUT_S = 10.0
 """The user may just want a file, and waits for this before it is added."""
 
+
+async def _list_sftp(walk: Walk) -> Listing:
+    source: Source = (await asyncio.to_thread(importlib.import_module, "ariacluster_node.sources.sftp")).list_sftp
+    return await source(walk)
+
+
 _SOURCES: dict[str, Source] = {
     "huggingface": list_hugging_face,
     "index": list_index,
     "s3": list_s3,
+    "ftp": list_ftp,
+    "sftp": _list_sftp,
     "webdav": list_webdav,
 }
 """By `GroupSpec.source`, or else the scheme of the link."""

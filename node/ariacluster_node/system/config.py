@@ -146,6 +146,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         str, describe("File with further CA certificates (PEM), to download from servers with their own certificates.")
     ] = ""
     check_certificate: Annotated[bool, describe("Verify the certificates of the servers that files come from.")] = True
+    on_arrival: Annotated[
+        str,
+        describe(
+            "Shell command to run when a download or a whole group has arrived on this node. It gets $DOWNLOAD_PATH."
+        ),
+    ] = ""
+    on_arrival_timeout: Annotated[
+        int, msgspec.Meta(ge=1, le=604_800), describe("Kill that command after this many seconds.")
+    ] = 600
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"], describe("Lowest level to log: debug, info, warning or error.")
     ] = "info"
@@ -202,6 +211,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             rpc_secret="",
             password="",
             join_secret="",
+            on_arrival="",
             join=list(self.join_codes),
             proxy=self.proxy.rpartition("@")[2],
             data=str(self.data_folder),

@@ -30,14 +30,25 @@ from pyftpdlib.servers import FTPServer
 
 class Handler(FTPHandler):
     authorizer = DummyAuthorizer()
+    has_sent_file = False
+
+    def ftp_RETR(self, file):
+        self.has_sent_file = True
+        return super().ftp_RETR(file)
+
+    def push(self, text):
+        super().push(text.encode(errors="replace").decode())
 
     def respond(self, resp, *args, **kwargs):
         answer = super().respond
-        if not resp.startswith("226"):
+        if not (resp.startswith("226") and self.has_sent_file):
             return answer(resp, *args, **kwargs)
         self.ioloop.call_later(0.3, lambda: None if self._closed else answer(resp, *args, **kwargs))
 
-host, port, folder = sys.argv[1:]
+host, port, folder, *unknown = sys.argv[1:]
+Handler.proto_cmds = {name: rules for name, rules in Handler.proto_cmds.items() if name not in unknown}
+Handler.encoding, Handler.unicode_errors = "utf8", "surrogateescape"
+Handler.masquerade_address = "192.0.2.1"  # as behind NAT
 Handler.authorizer.add_anonymous(folder)
 Handler.authorizer.add_user("ada", "right", folder)
 Handler.auth_failed_timeout = 0
@@ -66,13 +77,15 @@ class Ftp:
 
 
 @asynccontextmanager
-async def origin(served: Path, work: Path, *, host: str = "127.0.0.1") -> AsyncIterator[Ftp]:
+async def origin(
+    served: Path, work: Path, *, host: str = "127.0.0.1", unknown_commands: tuple[str, ...] = ()
+) -> AsyncIterator[Ftp]:
     """Serve the folder `served` with pyftpdlib, logging to `work`. Skips the test if it is not installed."""
     if importlib.util.find_spec("pyftpdlib") is None:
         pytest.skip("no pyftpdlib: pip install pyftpdlib")
     port = ports.free_port()
     # Use a subprocess without warnings: pyftpdlib imports the deprecated asyncore, and warnings fail tests.
-    args = [sys.executable, "-W", "ignore", "-c", _SERVER, host, str(port), str(served)]
+    args = [sys.executable, "-W", "ignore", "-c", _SERVER, host, str(port), str(served), *unknown_commands]
     async with processes.running(args, work, name="ftp") as process:
         await process.wait_for_text(">>> starting FTP server")
         yield Ftp(served, port, process)

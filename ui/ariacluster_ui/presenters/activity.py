@@ -24,6 +24,8 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_edited": ("pencil", "plain"),
     "task_canceled": ("ban", "plain"),
     "task_removed": ("trash-2", "plain"),
+    "task_command_succeeded": ("play", "ok"),
+    "task_command_failed": ("triangle-alert", "error"),
     "files_kept": ("shield", "warn"),
     "node_joined": ("log-in", "ok"),
     "node_left": ("log-out", "plain"),
@@ -55,7 +57,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
-    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_lost"),
+    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_lost", "task_command_failed"),
     "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith(("task_", "files_"))),
     "nodes": tuple(kind for kind in EVENT_ICONS if kind.startswith("node_")),
     "leader": tuple(kind for kind in EVENT_ICONS if kind.startswith(("leader_", "majority_", "cluster_"))),

@@ -1,0 +1,222 @@
+"""List FTP folders with MLSD (RFC 3659, section 7), or else with LIST in the format of Unix or Windows."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Literal, NamedTuple
+from urllib.parse import unquote_to_bytes
+
+from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
+from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
+from ariacluster_node.gateway.network import Route
+from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.sources.file_servers import FolderLimit, child_of, folder_link, login_of
+from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.walk import Child, Walk
+from ariacluster_node.system.concurrency import in_turns
+
+MAX_INTERIM_REPLIES = 10
+
+PIPELINED_COMMANDS = 32
+"""LIST has no exact dates, and a round trip for each file would take minutes."""
+
+_UNIX = re.compile(
+    rb"(?P<type>[-a-zD])[-a-zA-Z]{9}\S? .{0,200}?(?<= )(?P<size>\d{1,19}) +"
+    rb"(?:[^\d ]{3,12} +\d\d?|\d\d? [^\d ]{3,12}|\d{4}-\d\d-\d\d) +(?:\d\d?:\d\d(?::\d\d)?|\d{4}) (?P<name>.+)"
+)
+_WINDOWS = re.compile(
+    rb"[-/\d]{8,10} +\d\d?:\d\d(?: ?[AP]M)? +(?:(?P<type><\w+>) +|(?P<size>[\d,]{1,25}) )(?P<name>.+)"
+)
+_TOTAL = re.compile(rb"(?:[^\s=]+ [\d.,]+[KMGT]?)?")
+_LINE_BREAK = re.compile(rb"[\r\n\0]")
+
+Kind = Literal["file", "folder", "link", "other"]
+
+_KINDS: dict[bytes, Kind] = {b"file": "file", b"-": "file", b"dir": "folder", b"d": "folder", b"<DIR>": "folder"}
+
+
+class Line(NamedTuple):
+    """An entry of a listing. `modified`: empty unless it is exact."""
+
+    name: bytes
+    kind: Kind
+    size: int | None = None
+    modified: str = ""
+
+
+def parse_mlsd(line: bytes) -> Line:
+    """Raises `ListingFailed`."""
+    text, _, name = line.partition(b" ")
+    facts = dict(fact.partition(b"=")[::2] for fact in text.lower().split(b";"))
+    if not name or not (kind := facts.get(b"type")):
+        raise _unreadable(line)
+    size = int(facts[b"size"]) if re.fullmatch(rb"\d{1,19}", facts.get(b"size", b"")) else None
+    modified = facts.get(b"modify", b"").decode(errors="replace")
+    return Line(name, _KINDS.get(kind, "link" if b"link" in kind else "other"), size, modified)
+
+
+def parse_list(line: bytes) -> Line:
+    """Raises `ListingFailed`, because skipping an unknown line could leave out a file."""
+    if (found := _UNIX.fullmatch(line) or _WINDOWS.fullmatch(line)) is None:
+        raise _unreadable(line)
+    if found["type"] in (b"l", b"<JUNCTION>", b"<SYMLINK>", b"<SYMLINKD>"):
+        return Line(found["name"].partition(b" -> ")[0], "link")
+    size = int(b"0" + found["size"].replace(b",", b"")) if found["size"] else None
+    return Line(found["name"], _KINDS.get(found["type"] or b"-", "other"), size)
+
+
+def _unreadable(line: bytes) -> ListingFailed:
+    return ListingFailed("listing.ftp_line", line=shown(line.decode(errors="replace")))
+
+
+async def list_ftp(walk: Walk) -> Listing:
+    """Use one connection, because many servers allow only a few."""
+    session, target = walk.session, split(walk.link)
+    route = await session.network.route(target, session.options, session.local_servers)
+    async with _connect(walk, route, target.port) as (reader, writer):
+        client = _Client(walk, route, reader, writer)
+        await client.log_in()
+        if not target.path.endswith("/") and await client.is_file(walk.link):
+            raise NotAFolder("listing.no_folder")
+        await walk.descend(folder_link(walk), client.read_folder, workers=1)
+    return walk.listing("ftp")
+
+
+@asynccontextmanager
+async def _connect(
+    walk: Walk, route: Route, port: int
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    session, target = walk.session, split(walk.link)._replace(port=port)
+    reader, writer = await session.network.open_stream(route, target, session.connect_timeout, session.timeout)
+    try:
+        yield reader, writer
+    except LIBRARY_ERRORS as error:
+        raise translate(error, name_of_server(walk.link), route.proxy) from None
+    finally:
+        writer.transport.abort()
+
+
+class _Client:
+    """A control connection. Like aria2, it doesn't ask for UTF-8: the server must spell the names the same for both."""
+
+    def __init__(self, walk: Walk, route: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._walk, self._reader, self._writer = walk, reader, writer
+        self._route = route.to_peer_of(writer)
+        self._home = b""
+        self._has_mlsd = True
+
+    async def log_in(self) -> None:
+        user, password = login_of(self._walk)
+        self._check(await self._final_reply(), b"")
+        if (await self._require(b"USER", user)).code != 230:
+            await self._require(b"PASS", password)
+        await self._require(b"TYPE", b"I")  # for SIZE
+        home = re.search(rb'"((?:[^"]|"")*)"', (await self._require(b"PWD")).data)
+        self._home = home[1].replace(b'""', b'"').rstrip(b"/") if home else b""
+
+    def _path_of(self, url: str) -> bytes:
+        """A link begins at the home folder, or with `%2F` at the root (RFC 1738, section 3.2.2)."""
+        path = unquote_to_bytes(split(url).path.strip("/"))
+        return b"/" + path.lstrip(b"/") if path.startswith(b"/") else self._home + b"/" + path
+
+    async def is_file(self, url: str) -> bool:
+        return (await self._follow(b"", self._path_of(url))).kind == "file"
+
+    async def read_folder(self, url: str) -> list[Child]:
+        # LIST would take a path for options or a pattern.
+        await self._require(b"CWD", path := self._path_of(url))
+        folder, entries = path.rstrip(b"/") + b"/", []
+        async for line in in_turns(await self._read_lines()):
+            entry = parse_mlsd(line) if self._has_mlsd else parse_list(line)
+            if _LINE_BREAK.search(entry.name):  # aria2 would send the rest of the name as a command
+                raise _unreadable(line)
+            if entry.name not in (b".", b".."):
+                entries.append(await self._follow(entry.name, folder + entry.name) if entry.kind == "link" else entry)
+        dates = await self._dates(folder, [one.name for one in entries if one.kind == "file" and not one.modified])
+        return [
+            child_of(one.name, one.kind == "folder", one.size, dates.get(one.name, one.modified))
+            async for one in in_turns(entries)
+            if one.kind != "other"
+        ]
+
+    async def _follow(self, name: bytes, path: bytes) -> Line:
+        """Find out where a symbolic link leads. A broken one is no file."""
+        if (await self._ask(b"CWD", path)).code < 300:
+            return Line(name, "folder")
+        reply = await self._ask(b"SIZE", path)
+        return Line(name, "other" if reply.code == 550 else "file", reply.size if reply.code == 213 else None)
+
+    async def _dates(self, folder: bytes, names: list[bytes]) -> dict[bytes, str]:
+        dates = {}
+        for start in range(0, len(names), PIPELINED_COMMANDS):
+            batch = names[start : start + PIPELINED_COMMANDS]
+            for name in batch:
+                await self._send(b"MDTM", folder + name)
+            dates |= {name: (await self._reply()).http_date for name in batch}
+        return dates
+
+    async def _read_lines(self) -> list[bytes]:
+        if self._has_mlsd and (lines := await self._transfer(b"MLSD")) is not None:
+            return lines
+        self._has_mlsd = False
+        # Most servers need `-a` to show hidden files. Others look for a file of that name.
+        return await self._transfer(b"LIST -a") or await self._transfer(b"LIST") or []
+
+    async def _transfer(self, command: bytes) -> list[bytes] | None:
+        """Return the lines of a listing; None if the server refuses, and another command is left to try."""
+        passive = await self._ask(b"PASV")
+        if not (port := passive.port or (await self._ask(b"EPSV")).port):
+            self._check(passive, b"PASV")
+            raise ListingFailed("listing.malformed")
+        lines, limit = [], FolderLimit()
+        # The address in the reply is ignored, because it could be that of any machine.
+        async with _connect(self._walk, self._route, port) as (reader, _):
+            reply = await self._ask(command)
+            if reply.code >= 450 and command != b"LIST":
+                return None
+            self._check(reply, command)
+            async for _turn in in_turns(iter(reader.at_eof, True)):
+                async with asyncio.timeout(self._walk.session.timeout):
+                    line = (await reader.readline()).removesuffix(b"\n").removesuffix(b"\r")
+                limit.count(line)
+                if line and (lines or not _TOTAL.fullmatch(line)):
+                    lines.append(line)
+        # Only the last reply tells whether the listing is whole. vsftpd confirms even a folder that it can't read.
+        reply = await self._final_reply() if reply.code < 200 else reply
+        self._check(reply._replace(code=550) if b"failed to open directory" in reply.data else reply, command)
+        if b"truncated" in reply.data:  # Pure-FTPd, after 10,000 files
+            raise _unreadable(reply.data.strip())
+        return lines
+
+    async def _require(self, verb: bytes, argument: bytes | None = None) -> FtpReply:
+        self._check(reply := await self._ask(verb, argument), verb, argument or b"")
+        return reply
+
+    def _check(self, reply: FtpReply, verb: bytes, argument: bytes = b"") -> None:
+        if error := error_of(reply, verb, argument, name_of_server(self._walk.link)):
+            raise error
+
+    async def _ask(self, verb: bytes, argument: bytes | None = None) -> FtpReply:
+        await self._send(verb, argument)
+        return await self._reply()
+
+    async def _send(self, verb: bytes, argument: bytes | None) -> None:
+        if argument and _LINE_BREAK.search(argument):
+            raise ListingFailed("listing.ftp_line_break")
+        self._writer.write((verb if argument is None else verb + b" " + argument) + b"\r\n")
+        async with asyncio.timeout(self._walk.session.timeout):
+            await self._writer.drain()
+
+    async def _reply(self) -> FtpReply:
+        async with asyncio.timeout(self._walk.session.timeout):
+            return await read_reply(self._reader)
+
+    async def _final_reply(self) -> FtpReply:
+        for _ in range(MAX_INTERIM_REPLIES):
+            if (reply := await self._reply()).code >= 200:
+                return reply
+        raise ListingFailed("listing.malformed")

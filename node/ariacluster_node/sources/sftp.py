@@ -1,0 +1,142 @@
+"""List SFTP folders. Import this module only when it is needed: asyncssh takes 0.2 s and several MB."""
+
+import asyncio
+import hashlib
+import logging
+import os
+import socket
+from contextlib import ExitStack, suppress
+from functools import partial
+from urllib.parse import unquote_to_bytes
+
+import asyncssh
+from asyncssh.constants import FILEXFER_TYPE_DIRECTORY as FOLDER
+from asyncssh.constants import FILEXFER_TYPE_REGULAR as FILE
+from asyncssh.constants import FILEXFER_TYPE_SYMLINK as LINK
+from asyncssh.constants import FILEXFER_TYPE_UNKNOWN as UNKNOWN
+
+from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
+from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.sources.file_servers import FolderLimit, child_of, folder_link, login_of
+from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.walk import MAX_PAGE_BYTES, Child, Walk
+from ariacluster_node.system.concurrency import race
+
+_HOST_KEYS = "ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,ssh-ed25519,rsa-sha2-512,rsa-sha2-256,ssh-rsa"
+"""In the order of aria2's libssh2, so that `ssh-host-key-md` means the same one of a server's keys."""
+
+_BLOCK_BYTES = 16 * 1024
+
+asyncssh.set_log_level(logging.WARNING)  # it logs every connection with its user
+
+
+class _HostKeyCheck(asyncssh.SSHClient):
+    """Accepts the key with the digest `TYPE=HEX`. Without one, it accepts any key, as aria2 does."""
+
+    def __init__(self, expected: str) -> None:
+        self._algorithm, _, self._digest = expected.lower().replace("-", "").partition("=")
+
+    def validate_host_public_key(self, host: str, addr: str, port: int, key: asyncssh.SSHKey) -> bool:
+        return not self._digest or hashlib.new(self._algorithm, key.public_data).hexdigest() == self._digest
+
+
+async def list_sftp(walk: Walk) -> Listing:
+    session, target, host = walk.session, split(walk.link), name_of_server(walk.link)
+    route = await session.network.route(target, session.options, session.local_servers)
+    reader, writer = await session.network.open_stream(route, target, session.connect_timeout, session.timeout)
+    try:
+        with ExitStack() as cleanup:
+            cleanup.callback(writer.transport.abort)
+            # asyncssh needs a socket, but the stream may be inside a proxy's TLS. The relay also limits bytes and silence.
+            near, far = map(cleanup.enter_context, socket.socketpair())
+            near.setblocking(False)
+            await race(_list(walk, far), _receive(reader, near, session.timeout), _send(near, writer))
+    except asyncssh.PermissionDenied:
+        raise ListingFailed("listing.sftp_login", host=host) from None
+    except asyncssh.HostKeyNotVerifiable:
+        raise ListingFailed("listing.sftp_host_key", host=host) from None
+    except asyncssh.Error as error:
+        raise _refusal(error) from None
+    except LIBRARY_ERRORS as error:
+        raise translate(error, host, route.proxy) from None
+    return walk.listing("sftp")
+
+
+async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: float) -> None:
+    """Pass on the server's bytes. Never returns: asyncssh decides whether the end of the connection is an error."""
+    loop, received = asyncio.get_running_loop(), 0
+    with suppress(ConnectionError):
+        while not reader.at_eof():
+            async with asyncio.timeout(timeout):
+                block = await reader.read(_BLOCK_BYTES)
+            if (received := received + len(block)) > MAX_PAGE_BYTES:
+                raise ListingFailed("listing.too_large")
+            await loop.sock_sendall(near, block)
+    near.shutdown(socket.SHUT_WR)
+    await loop.create_future()
+
+
+async def _send(near: socket.socket, writer: asyncio.StreamWriter) -> None:
+    """Like `_receive`, for the other direction."""
+    loop = asyncio.get_running_loop()
+    with suppress(ConnectionError):
+        while block := await loop.sock_recv(near, _BLOCK_BYTES):
+            writer.write(block)
+            await writer.drain()
+    await loop.create_future()
+
+
+async def _list(walk: Walk, connected: socket.socket) -> None:
+    user, password = login_of(walk)
+    connection = await asyncssh.connect(
+        split(walk.link).host,
+        sock=connected,
+        username=user.decode(),
+        password=password.decode(),
+        preferred_auth="password",
+        client_factory=partial(_HostKeyCheck, walk.spec.options.get("ssh-host-key-md", "")),
+        server_host_key_algs=_HOST_KEYS,
+        compression_algs=["none"],
+        # Anybody on the network can add a link, so nothing of the node's owner may be used.
+        known_hosts=([], [], []),
+        config=None,
+        client_keys=None,
+        agent_path=None,
+        gss_host=None,
+        x509_trusted_certs=None,
+    )
+    try:
+        client = await connection.start_sftp_client(path_encoding=None)
+        if (await client.stat(_path_of(walk.link))).type == FILE:
+            raise NotAFolder("listing.no_folder")
+        await walk.descend(folder_link(walk), partial(_read_folder, client))
+    finally:
+        connection.abort()
+        await connection.wait_closed()
+
+
+async def _read_folder(client: asyncssh.SFTPClient, url: str) -> list[Child]:
+    path, children, limit = _path_of(url), [], FolderLimit()
+    try:
+        async for entry in client.scandir(path):
+            name, found = os.fsencode(entry.filename), entry.attrs
+            limit.count(name)
+            if found.type in (LINK, UNKNOWN):
+                with suppress(asyncssh.SFTPNoSuchFile):  # a broken link is no file
+                    found = await client.stat(path + name)
+            if found.type in (FILE, FOLDER, UNKNOWN) and name not in (b".", b".."):
+                children.append(child_of(name, found.type == FOLDER, found.size, str(found.mtime or "")))
+    except asyncssh.SFTPError as error:
+        raise _refusal(error) from None
+    return children
+
+
+def _path_of(url: str) -> bytes:
+    return unquote_to_bytes(split(url).path or "/")
+
+
+def _refusal(error: asyncssh.Error) -> ListingFailed:
+    return ListingFailed("listing.sftp", error=shown(error.reason))

@@ -1,0 +1,90 @@
+"""The formats of FTP listings, and servers that fail or lie."""
+
+import pytest
+
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.sources import walk
+from ariacluster_node.sources.ftp import Line, parse_list, parse_mlsd
+from ariacluster_node.sources.lister import SourceLister
+from ariacluster_node.system.clock import SystemClock
+from tests.support.servers import ftp
+
+FILE = b"type=file;size=1; a\r\n"
+
+
+async def list_link(link: str, *, allow_local: bool = True) -> None:
+    lister = SourceLister(Network(Resolver().addresses, allow_local=allow_local), SystemClock())
+    await lister.list_files(TaskSpec(urls=(link,), group=GroupSpec()))
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        (b"-rw-r--r--    1 0        0              12 Jan 05  2020  a b ", Line(b" a b ", "file", 12)),
+        (b"-rw-r--r--+ 1 me Domain Users 7 Dec  5 10:00 1 Jan 1 2020 x", Line(b"1 Jan 1 2020 x", "file", 7)),
+        (b"drwxr-sr-t 2 ftp 4096 2020-01-05 10:00 d", Line(b"d", "folder", 4096)),
+        (b"-rw-r--r-- 1 10 20 30 5 Mai 2020 f", Line(b"f", "file", 30)),
+        (b"lrwxrwxrwx 1 0 0 3 Jan 05 10:00 new -> ../v2", Line(b"new", "link")),
+        (b"crw-rw-rw- 1 0 0 1,   5 Jan 05 10:00 zero", Line(b"zero", "other", 5)),
+        (b"01-05-20  10:00AM       <DIR>          My Files", Line(b"My Files", "folder")),
+        (b"01-05-2020  22:00             1,234 1 a.txt", Line(b"1 a.txt", "file", 1234)),
+    ],
+)
+def test_list_formats(line: bytes, expected: Line) -> None:
+    assert parse_list(line) == expected
+
+
+def test_mlsd_types() -> None:
+    lines = (b"Type=cdir; /pub", b"type=OS.unix=slink:/x; a", b"type=OS.unix=symlink; a", b"Type=DIR;sizd=4; a")
+    assert [parse_mlsd(line).kind for line in lines] == ["other", "link", "link", "folder"]
+
+
+@pytest.mark.parametrize(
+    ("body", "code"),
+    [
+        (b"type=file; ../a\r\n", "listing.outside"),
+        (b"type=file; a\rDELE b\r\n", "listing.ftp_line"),
+        (FILE + b"rest of a name\r\n", "listing.ftp_line"),
+        (b"\r\n" * 200, "listing.too_many"),
+        (b"x" * 100_000, "listing.failed"),
+    ],
+    ids=["outside", "command", "unknown line", "endless", "long line"],
+)
+async def test_hostile_listing_fails(body: bytes, code: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(walk, "MAX_ENTRIES", 100)
+    async with ftp.scripted(body) as server:
+        server.replies["MLSD"] = "150 OK"
+        with pytest.raises(ListingFailed) as raised:
+            await list_link(server.url)
+    assert raised.value.message.startswith(code)
+
+
+async def test_listing_that_breaks_off_fails() -> None:
+    async with ftp.scripted(FILE * 2) as server:
+        server.replies["MLSD"], server.replacement = "150 OK", FILE
+        with pytest.raises(ListingFailed, match="451"):
+            await list_link(server.url)
+
+
+async def test_link_cannot_add_a_command() -> None:
+    async with ftp.scripted(FILE) as server:
+        with pytest.raises(ListingFailed, match="line breaks"):
+            await list_link(f"{server.url}%0D%0ADELE%20a/")
+
+
+@pytest.mark.parametrize("scheme", ["ftp", "sftp"])
+async def test_own_machine_gets_no_connection(scheme: str) -> None:
+    async with ftp.scripted(FILE) as server:
+        with pytest.raises(ListingFailed) as raised:
+            await list_link(server.url.replace("ftp", scheme), allow_local=False)
+        assert "failure.local_server" in raised.value.message and not server.handlers
+
+
+async def test_other_protocol_fails_an_sftp_listing() -> None:
+    async with ftp.scripted(FILE) as server:
+        server.replies[""] = "SSH-1.0-old"
+        with pytest.raises(ListingFailed):
+            await list_link(f"s{server.url}")
