@@ -1,0 +1,180 @@
+"""Models and data sets, and the checks that all listed files pass."""
+
+import gzip
+import random
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+import pytest
+import pytest_asyncio
+
+from tests.support import nodes
+from tests.support.nodes import Cluster, Node
+from tests.support.servers.hub import TOKEN, hub
+from tests.support.servers.scripted import Request, Response, Script, chunked, redirect, scripted
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+WEIGHTS = random.Random(1).randbytes(3_000_000)
+TORRENT = b"d4:infod6:lengthi1e4:name1:a12:piece lengthi16384e6:pieces20:" + bytes(20) + b"ee"
+PAGE = b"<html><title>Log in</title>" + b"<p>Please log in.</p>" * 100
+HTML = {"Content-Type": "text/html"}
+_FOUND = "<propstat><prop>%s</prop><status>HTTP/1.1 200 OK</status></propstat>"
+MODEL = {"config.json": b"{}", ".empty": b"", "a.torrent": TORRENT, "Q4/é #?%41+.txt": b"odd", "Q4/a/m.gguf": WEIGHTS}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    async with nodes.cluster(tmp_path_factory.mktemp("hub"), 2) as made:
+        await made.nodes[0].call("PATCH", "/settings", {"retry_delay": 0.05})
+        yield made
+
+
+@pytest.fixture
+def node(cluster: Cluster) -> Node:
+    return cluster.nodes[0]
+
+
+def content(folder: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+async def add(node: Node, url: str, ends: str = "completed", **fields: Any) -> dict[str, Any]:
+    """Add a group, and return it once it has ended."""
+    _, result = await node.post("/groups", {"url": url, **fields})
+    assert "task" in result, result
+    [group] = await Cluster([node]).finished([result["task"]["id"]])
+    assert group["status"] == ends, await errors(node, group)
+    return dict(group)
+
+
+async def errors(node: Node, group: dict[str, Any]) -> dict[str, str]:
+    _, files = await node.get(f"/tasks?group={group['id']}")
+    return {one["name"]: one["error_message"] for one in files if one["status"] == "failed"}
+
+
+def folder(files: dict[str, Response], sizes: dict[str, int]) -> Script:
+    """Serve /d/ with WebDAV, whose listing may or may not have sizes."""
+    lengths = {name: f"<getcontentlength>{size}</getcontentlength>" for name, size in sizes.items()}
+    found = {"": "<resourcetype><collection/></resourcetype>"} | dict.fromkeys(files, "") | lengths
+    rows = (f"<response><href>/d/{quote(name)}</href>{_FOUND % text}</response>" for name, text in found.items())
+    listing = Response(207, body=f'<multistatus xmlns="DAV:">{"".join(rows)}</multistatus>'.encode())
+
+    def answer(request: Request) -> Response:
+        return (files | {"": listing}).get(unquote(request.path).removeprefix("/d/"), Response(200, HTML, PAGE))
+
+    return answer
+
+
+async def test_model_reaches_all_nodes_with_one_request_per_file(cluster: Cluster, node: Node) -> None:
+    async with hub("org/model", MODEL) as served:
+        await node.call("PATCH", "/settings", {"hf_endpoint": f"{served.site.url}/"})
+        await add(node, "hf://org/model", defaults={"deliver_to": "all"})
+    assert [content(one.downloads / "model") for one in cluster.nodes] == [MODEL, MODEL]
+    assert served.resolved == sorted(MODEL)
+
+
+async def test_new_commit_downloads_only_the_files_that_differ(node: Node) -> None:
+    async with hub("org/synced", MODEL) as served:
+        first = await add(node, "hf://org/synced", hub=served.site.url)
+        sha = served.commit(later := MODEL | {"config.json": b"[]", "new": b"new"})
+        served.site.requests.clear()
+        again = await add(node, "https://huggingface.co/org/synced", hub=served.site.url, replace=True)
+    assert (again["id"], again["group"]["revision"], served.resolved) == (first["id"], sha, ["config.json", "new"])
+    assert content(node.downloads / "synced") == later
+
+
+async def test_link_selects_data_set_revision_and_path(node: Node) -> None:
+    async with hub("datasets/org/set", {"en/a.csv": b"main"}) as served:
+        served.commit({"en/a.csv": b"a", "en/x/b.csv": b"b", "english": b"c"}, "refs/pr/1")
+        await add(node, "hf://datasets/org/set@refs/pr/1/en", hub=served.site.url)
+        await add(node, "hf://datasets/org/set/en/a.csv", hub=served.site.url)
+    assert content(node.downloads / "set-en") == {"a.csv": b"a", "x/b.csv": b"b"}
+    assert content(node.downloads / "set-en-a") == {"a.csv": b"main"}
+
+
+async def test_errors_of_the_hub_are_explained_beforehand(node: Node) -> None:
+    cases = {"wrong": "Check its name", "m@v9": "no such branch", "m/Q5": "no such file", "m": "Accept its terms"}
+    async with hub("org/m", MODEL) as served:
+        served.is_gated = True
+        for link, advice in cases.items():
+            _, problem = await node.post("/groups", {"url": f"hf://org/{link}", "hub": served.site.url})
+            assert problem["code"] == "listing_failed" and advice in problem["detail"]
+
+
+async def test_token_goes_only_to_the_hub(node: Node) -> None:
+    async with hub("org/gated", MODEL) as served:
+        served.is_gated = True
+        group = await add(
+            node, "hf://org/gated", hub=served.site.url, defaults={"headers": [f"Authorization: {TOKEN}"]}
+        )
+    assert {request.headers.get("Authorization") for request in served.cdn.requests} == {None}
+    assert "hf_secret" not in repr([group, await node.get(f"/tasks?group={group['id']}")])
+
+
+async def test_rate_limits_and_expired_links_cost_no_bytes(node: Node) -> None:
+    async with hub("org/busy", {"m.gguf": WEIGHTS}) as served:
+        served.limited, served.cuts = {"tree", "resolve"}, [1_100_000, 1_100_000]
+        await add(node, "hf://org/busy", hub=served.site.url)
+    assert content(node.downloads / "busy") == {"m.gguf": WEIGHTS}
+    assert not (served.limited or served.cuts)
+    assert sum("Range" not in request.headers for request in served.cdn.requests) == 1
+
+
+async def test_files_with_a_wrong_checksum_fail_until_the_hub_is_repaired(node: Node) -> None:
+    async with hub("org/damaged", MODEL) as served:
+        served.replies = {"config.json": Response(body=b"[]"), "Q4/a/m.gguf": Response(body=WEIGHTS[::-1])}
+        failed = await errors(node, await add(node, "hf://org/damaged", "failed", hub=served.site.url))
+        assert ["checksum" in text for text in failed.values()] == [True, True]
+        assert served.replies.keys().isdisjoint(content(node.downloads / "damaged"))
+        served.replies = {}
+        await add(node, "hf://org/damaged", hub=served.site.url, defaults={"priority": "high"})
+    assert content(node.downloads / "damaged") == MODEL
+
+
+@pytest.mark.parametrize("has_sizes", [True, False])
+async def test_listed_files_are_saved_as_they_are(node: Node, has_sizes: bool) -> None:
+    packed, encoded = gzip.compress(PAGE), {"Content-Encoding": "gzip"}
+    files = {
+        "a.torrent": Response(200, {"Content-Type": "application/x-bittorrent"}, TORRENT),
+        "torrent": Response(body=TORRENT),
+        "a.meta4": Response(200, {"Content-Type": "application/metalink4+xml"}, b"<metalink/>"),
+        "page.zip": Response(body=PAGE),
+        "page.html.en": Response(200, HTML, PAGE),
+        "error.bin": Response(200, {"Content-Type": "application/json"}, b'{"error": 1}'),
+        "a.tar.gz": Response(200, encoded, packed),
+        "empty.zip": Response(),
+        "a.aria2": Response(body=b"1"),
+        "{a,b}[1-2]).": Response(200, {"Content-Disposition": "attachment; filename=other"}, b"2"),
+    } | ({"stored.js": Response(200, encoded, packed), "page.bin": Response(200, HTML, PAGE)} if has_sizes else {})
+    wanted = {name: bytes(one.body) for name, one in files.items()} | {"sent.css": PAGE, "chunked.txt": PAGE}
+    files |= {"sent.css": Response(200, encoded, packed), "chunked.txt": chunked(PAGE)}
+    async with scripted(folder(files, {name: len(body) for name, body in wanted.items() if has_sizes})) as server:
+        options = {"parameterized-uri": "true"}
+        await add(node, f"{server.url}/d/", name=f"exact-{has_sizes}", defaults={"options": options})
+    assert content(node.downloads / f"exact-{has_sizes}") == wanted
+    assert len(server.requests) == 1 + len(files)
+
+
+async def test_file_that_contradicts_its_listing_fails(node: Node) -> None:
+    sizes = {"login.html": 5, "chunked.txt": 50_000, "emptied": 5, "filled": 0}
+    files = {
+        "login.html": redirect("/login"),
+        "chunked.txt": chunked(PAGE),
+        "emptied": Response(),
+        "filled": Response(body=b"1"),
+        "unsized.txt": redirect("/login"),
+    }
+    async with scripted(folder(files, sizes)) as server:
+        failed = await errors(node, group := await add(node, f"{server.url}/d/", "failed", name="wrong"))
+    assert failed.keys() == files.keys() and not content(node.downloads / "wrong")
+    assert all(f"group sync {group['id']}" in failed[name] for name in sizes)
+
+
+async def test_refusals_during_the_download_are_explained(node: Node) -> None:
+    async with hub("org/revoked", {"a": b"a"}) as served:
+        served.replies = {"a": Response(403, {"X-Error-Code": "GatedRepo"})}
+        failed = await errors(node, await add(node, "hf://org/revoked", "failed", hub=served.site.url))
+    assert "Accept its terms" in failed["a"]

@@ -1,0 +1,125 @@
+"""Links to Hugging Face, and hubs that answer oddly."""
+
+import json
+from typing import Any
+
+import pytest
+
+from ariacluster.domain import folder_links
+from ariacluster.domain.errors import InvalidInput, ListingFailed
+from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
+from ariacluster.domain.task_validation import validate_task
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.gateway.errors import status_error
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.sources.interface import Entry
+from ariacluster_node.sources.lister import SourceLister
+from ariacluster_node.system.clock import SystemClock
+from ariacluster_node.worker.attempt_results import download_failed
+from tests.support.servers.scripted import Request, Response, Script, scripted
+
+SHA = "a" * 40
+MIRROR = "https://mirror.example/api/hub"
+
+
+def page(path: str, following: str = "", **fields: Any) -> Response:
+    headers = {"Link": f'<{following}>; rel="next"'} if following else {}
+    return Response(200, headers, json.dumps([{"type": "file", "path": path, **fields}]).encode())
+
+
+async def listed(tree: Script) -> list[Entry]:
+    """List a model on a mirror whose address has a path."""
+
+    def answer(request: Request) -> Any:
+        if request.path == "/hub/api/models/o/m/revision/main":
+            return Response(body=json.dumps({"sha": SHA}).encode())
+        assert request.path == f"/hub/api/models/o/m/tree/{SHA}"
+        return tree(request)
+
+    network = Network(Resolver().addresses)
+    async with scripted(answer) as server:
+        link, source = folder_links.resolve("hf://o/m", f"{server.url}/hub")
+        spec, lister = TaskSpec(urls=(link,), group=GroupSpec(source=source)), SourceLister(network, SystemClock())
+        try:
+            return (await lister.list_files(spec, local_servers=(server.address,))).entries
+        finally:
+            await network.close()
+
+
+@pytest.mark.parametrize(
+    ("link", "path"),
+    [
+        ("hf://o/m", "o/m/tree/main"),
+        ("HF://models/o/m/", "o/m/tree/main"),
+        ("hf://o/m@a%2Fb/x y/", "o/m/tree/a%2Fb/x%20y"),
+        ("hf://datasets/o/m@refs/convert/parquet/en", "datasets/o/m/tree/refs%2Fconvert%2Fparquet/en"),
+        ("http://hf.co/o/m?library=x#top", "o/m/tree/main"),
+        ("https://huggingface.co/datasets/o/m/tree/v1/x%20y", "datasets/o/m/tree/v1/x%20y"),
+    ],
+)
+def test_all_forms_of_a_link_lead_to_one_address(link: str, path: str) -> None:
+    assert folder_links.is_folder(link)
+    assert folder_links.resolve(link, "") == (f"https://huggingface.co/{path}", "huggingface")
+    for form in (link, f"{MIRROR}/{path}"):
+        assert folder_links.resolve(form, f"{MIRROR}/") == (f"{MIRROR}/{path}", "huggingface")
+
+
+@pytest.mark.parametrize("rest", ["/o/m/resolve/main/a.bin", "/docs/hub", "/datasets/o", ".example/o/m", "@a.b/o/m"])
+def test_other_links_are_no_repositories(rest: str) -> None:
+    assert not folder_links.is_folder(f"https://huggingface.co{rest}")
+
+
+@pytest.mark.parametrize(
+    ("link", "hub"),
+    [
+        ("hf://m", ""),
+        ("hf://o/m/%2E%2E", ""),
+        ("hf://o/m@..", ""),
+        ("hf://o/m", "a.b"),
+        ("hf://o/m", "https://u:p@a.b"),
+    ],
+)
+def test_invalid_link_or_hub_is_refused(link: str, hub: str) -> None:
+    with pytest.raises(InvalidInput):
+        folder_links.resolve(link, hub)
+
+
+async def test_next_page_is_requested_from_the_mirror() -> None:
+    entries = await listed(lambda request: page("b") if "c" in request.query else page("a", "http://127.0.0.1:1/?c=1"))
+    assert [entry.path for entry in entries] == ["a", "b"]
+
+
+async def test_masked_hash_is_no_checksum() -> None:
+    [entry] = await listed(lambda _: page("a", oid=SHA, size=130, lfs={"oid": "*" * 64, "size": 7}))
+    assert (entry.checksum, entry.size, entry.version) == (None, 7, SHA)
+
+
+@pytest.mark.parametrize(
+    ("second", "code"),
+    [
+        (page("../b"), "outside"),
+        (page("b", "?c=1"), "endless"),
+        (Response(404), "failed"),
+        (Response(body=b"<html>"), "malformed"),
+        (Response(body=b'[{"x":' + b"[" * 100_000), "malformed"),
+    ],
+)
+async def test_bad_page_fails_the_whole_listing(second: Response, code: str) -> None:
+    with pytest.raises(ListingFailed) as raised:
+        await listed(lambda request: second if "c" in request.query else page("a", "?c=1"))
+    assert raised.value.message.startswith(f"listing.{code}")
+
+
+@pytest.mark.parametrize("file", [None, Listed(), Listed(size=2**30)])
+def test_checksum_of_git_is_only_for_small_listed_files(file: Listed | None) -> None:
+    with pytest.raises(InvalidInput):
+        validate_task(urls=["https://a.example/b"], checksum=f"git-sha-1={SHA}", listed=file)
+
+
+@pytest.mark.parametrize(("size", "code"), [(10**9, "failure.status"), (400 * 10**9, "failure.hub_size")])
+def test_status_400_is_explained_only_for_a_huge_file(size: int, code: str) -> None:
+    task = Task(id="1", seq=1, spec=TaskSpec(urls=(), listed=Listed(size=size)), created_at=0, updated_at=0)
+    error = status_error(400, "cdn.example", 0)
+    download = Download(gid="1", status="error", error_code=error.code, error_message=error.message)
+    assert download_failed(task, download).message.startswith(code)
