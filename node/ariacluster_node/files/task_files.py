@@ -296,8 +296,8 @@ class TaskFiles:
                     if not indexes or index in indexes:
                         path = task.spec.path if task.spec.listed else file.path
                         chosen[index] = msgspec.structs.replace(file, name=path.removeprefix(f"{group.spec.dir}/"))
-                        sources[index] = manifest, number
-        length, blocks = await zip_files(chosen, lambda index: self._stored_files.open_now(*sources[index]))
+                        sources[index] = manifest, number, file
+        length, blocks = await zip_files(chosen, lambda index: self._stored_files.open_entry(*sources[index]))
         return ArchiveContent(archive_name(group), length, blocks)
 
     async def _list_group(self, group: Task) -> TaskFilesResource:

@@ -258,6 +258,10 @@ class StoredFiles:
         """Like `open`, but blocking, and any comparison is left to the reading."""
         if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
             raise self.unknown()
+        return self.open_entry(manifest_id, number, entry, reread=reread)
+
+    def open_entry(self, manifest_id: str, number: int, entry: ManifestFile, *, reread: bool = False) -> StoredFile:
+        """Like `open_now`, with the entry from a check. Looking it up takes longer than reading a small file."""
         return self._open(entry, lambda: self._manifests.note_damage(manifest_id, number, entry), reread=reread)
 
     async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:

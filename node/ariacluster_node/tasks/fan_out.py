@@ -7,7 +7,7 @@ from ariacluster_node.state.commands import Command
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.concurrency import in_turns
 
-CHUNK_SIZE = 4_000
+CHUNK_SIZE = 1_000
 """Tasks per round of proposals."""
 
 
