@@ -109,7 +109,9 @@ class Arrivals:
                 async for part in in_turns(parts)
                 if part.result and part.result.manifest not in self._arrived
             }
-            if manifests and await self._stored_files.from_manifests(partial(self._has_new_files, manifests)):
+            if not manifests:
+                continue
+            if await self._stored_files.from_manifests(partial(self._has_new_files, manifests)):
                 arrivals.append(await self._describe(task, parts))
             new |= manifests
         if new:

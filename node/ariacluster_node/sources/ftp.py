@@ -151,7 +151,7 @@ class _Client:
         return Line(name, "other" if reply.code == 550 else "file", reply.size if reply.code == 213 else None)
 
     async def _dates(self, folder: bytes, names: list[bytes]) -> dict[bytes, str]:
-        dates = {}
+        dates: dict[bytes, str] = {}
         for start in range(0, len(names), PIPELINED_COMMANDS):
             batch = names[start : start + PIPELINED_COMMANDS]
             for name in batch:
@@ -172,7 +172,8 @@ class _Client:
         if not (port := passive.port or (await self._ask(b"EPSV")).port):
             self._check(passive, b"PASV")
             raise ListingFailed("listing.malformed")
-        lines, limit = [], FolderLimit()
+        lines: list[bytes] = []
+        limit = FolderLimit()
         # The address in the reply is ignored, because it could be that of any machine.
         async with _connect(self._walk, self._route, port) as (reader, _):
             reply = await self._ask(command)
