@@ -37,13 +37,13 @@ async def node(monkeypatch: pytest.MonkeyPatch) -> SiteNode:
 
 
 async def test_pause_reaches_later_files_after_its_client_has_hung_up(node: SiteNode) -> None:
-    states = node.replica.state.groups[GROUP].states
+    files = node.replica.state.groups[GROUP]
     request = asyncio.create_task(node.task_actions.run_action("pause", GROUP))
-    await until(lambda: states[TaskState.PAUSED] == COUNT, what="the first files are paused")
+    await until(lambda: files.states[TaskState.PAUSED] == COUNT, what="the first files are paused")
     request.cancel()
     await node.replica.propose([file(COUNT), CLOSE])
     await asyncio.wait([request])
-    assert states[TaskState.PAUSED] == COUNT + 1
+    assert files.states[TaskState.PAUSED] == COUNT + 1
 
 
 async def test_bulk_actions_count_a_group_once(node: SiteNode) -> None:
