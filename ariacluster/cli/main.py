@@ -38,6 +38,7 @@ COMMANDS = {
     "status": "Show the leader, the nodes and the number of tasks.",
     "add": "Add downloads: one task per URL, file or line of a list.",
     "task": "List, follow and change downloads.",
+    "group": "List and update folders, models and named lists of links.",
     "node": "List, drain, configure and remove nodes.",
     "events": "Show the history of the cluster, and new events.",
     "settings": "Show and change the settings of the cluster.",

@@ -5,7 +5,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 
 from rich.cells import cell_len
@@ -26,7 +26,7 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
-from ariacluster.cli.task_view import locations, next_steps, obstacles, reason_text
+from ariacluster.cli.task_view import locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
@@ -46,6 +46,9 @@ TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
 """Environment variable that `scripts/run` sets if the node stops together with this command."""
 
 ORDER = {"downloading": 0, "delivering": 1, "completed": 1, "queued": 2, "paused": 3, "pending": 4}
+
+Document = Callable[[list[TaskResource]], object]
+"""Turns the finished tasks into the result for `-o json`."""
 
 
 def view_for(output: Output) -> View:
@@ -87,7 +90,7 @@ class LinesView(RecordsView):
 
     def changed(self, task: TaskResource) -> None:
         cell = task_state(task.status)
-        line = Text.assemble((task.id, "dim"), "  ", (f"{cell.text:<13}", cell.style), "  ", plain(task.name))
+        line = Text.assemble((task.id, "dim"), "  ", (f"{cell.text:<13}", cell.style), "  ", plain(title(task)))
         places = locations(task) if task.status == "completed" and is_finished(task) else []
         if more := " ".join(places) or short_status(task):
             line.append(f"  {plain(more)}", style="dim")
@@ -186,7 +189,7 @@ def finished_lines(task: TaskResource, width: int) -> list[Text]:
         took = units.format_duration((task.updated_at - task.created_at).total_seconds())
         facts = f"  {units.format_size(task.total_bytes):>7}  {took:>11}"
         name_width = min(FINISHED_NAME, max(MIN_NAME, width - len(facts) - FINISHED_NODE))
-        name = elide(task.name, name_width)
+        name = elide(title(task), name_width)
         line = Text.assemble(
             (f"{icon.symbol} ", icon.style), name + " " * (name_width - cell_len(name)), (facts, "dim")
         )
@@ -202,14 +205,14 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
     """Return a line per task, shorter than `width` cells. `task_speeds`: average speeds, for the time left."""
     gap = "  " if width >= 100 else " "
     widths = _number_widths(tasks, width, gap)
-    names = max([cell_len(plain(task.name)) for task in tasks], default=MIN_NAME)
+    names = max([cell_len(plain(title(task))) for task in tasks], default=MIN_NAME)
     left = max(MIN_NAME, _space_for_name_and_bar(width, widths, gap))
     name_width = max(MIN_NAME, min(names, left - max(MIN_BAR, left * 2 // 5)))
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
         icon = TASK_ICONS.get("delivering" if task.delivering else task.status, UNKNOWN_ICON)
-        name = elide(task.name, name_width)
+        name = elide(title(task), name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
         if task.status == "downloading":
@@ -246,15 +249,16 @@ def _space_for_name_and_bar(width: int, number_widths: dict[str, int], gap: str)
 
 
 def _bar(task: TaskResource, width: int, redraws: int) -> Text:
-    return bar(task.progress / 100, width) if task.total_bytes else activity_bar(redraws, width)
+    return bar(task.progress / 100, width) if task.total_bytes or task.progress else activity_bar(redraws, width)
 
 
 def _numbers(task: TaskResource, average_speed: float) -> dict[str, Cell]:
     left = task.total_bytes - task.completed_bytes
-    time_left = units.format_time_left(left / average_speed) if task.total_bytes and average_speed >= 1 else ""
+    total = 0 if task.group and task.group.unsized_count else task.total_bytes
+    time_left = units.format_time_left(left / average_speed) if total and average_speed >= 1 else ""
     return {
         "percent": Cell(units.format_percent(task.progress) if task.total_bytes else "", "bold"),
-        "bytes": Cell(units.format_progress(task.completed_bytes, task.total_bytes), "default"),
+        "bytes": Cell(units.format_progress(task.completed_bytes, total), "default"),
         "speed": Cell(units.format_speed(task.download_speed), "cyan"),
         "time_left": Cell(time_left, "default"),
         "node": Cell(task.worker_name or "", "dim"),
@@ -318,14 +322,16 @@ def print_result(output: Output, result: TaskResource | dict[str, str]) -> None:
         output.sentence(Text(plain(result["message"] or result["id"])))
         return
     cell = task_state(result.status)
-    line = Text.assemble((f"{cell.text:<13}", cell.style), "  ", (result.id, "dim"), "  ", plain(result.name))
+    line = Text.assemble((f"{cell.text:<13}", cell.style), "  ", (result.id, "dim"), "  ", plain(title(result)))
     more = short_status(result)
     output.sentence(line.append(f"  {plain(more)}", style="dim") if more else line)
 
 
-async def watch_tasks(invocation: Invocation, client: NodeClient, tasks: list[TaskResource]) -> int:
+async def watch_tasks(
+    invocation: Invocation, client: NodeClient, tasks: list[TaskResource], document: Document = list
+) -> int:
     """Follow `tasks` until they finish and return the exit code."""
-    return await _watch(invocation, client, Watch(client, tasks))
+    return await _watch(invocation, client, Watch(client, tasks), document)
 
 
 async def watch_all(invocation: Invocation, client: NodeClient) -> int:
@@ -337,7 +343,7 @@ async def watch_all(invocation: Invocation, client: NodeClient) -> int:
     return code
 
 
-async def _watch(invocation: Invocation, client: NodeClient, watch: Watch) -> int:
+async def _watch(invocation: Invocation, client: NodeClient, watch: Watch, document: Document = list) -> int:
     output = invocation.output
     try:
         await follow(client, watch, view_for(output))
@@ -350,5 +356,5 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch) -> in
             output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
     if output.format == "json":
-        output.document(list(watch.tasks.values()))
+        output.document(document(list(watch.tasks.values())))
     return ExitCode.FAILED if watch.failed else ExitCode.DONE

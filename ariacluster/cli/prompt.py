@@ -23,11 +23,15 @@ def confirm_or_exit(output: Output, sentences: Sequence[str], question: str, yes
         return
     for sentence in sentences:
         output.say(sentence)
-    if not (output.for_people and sys.stdin.isatty()):
+    if not can_ask(output):
         raise InvalidInput("This needs confirmation. Run it again with `--yes`.", field="--yes")
     if not confirm(question):
         output.say("Nothing was changed.")
         raise typer.Exit(ExitCode.FAILED)
+
+
+def can_ask(output: Output) -> bool:
+    return output.for_people and sys.stdin.isatty()
 
 
 def confirm(question: str) -> bool:

@@ -58,7 +58,13 @@ class TaskListState:
     async def _page(self, states: Sequence[str], sort: str, limit: int) -> tuple[list[TaskResource], int]:
         matching = self.matching
         page = await self._client.page(
-            states=states, node=matching.node or "", tags=matching.tag, q=matching.q, sort=sort, limit=limit
+            states=states,
+            node=matching.node or "",
+            tags=matching.tag,
+            q=matching.q,
+            group=matching.group,
+            sort=sort,
+            limit=limit,
         )
         return page.tasks[:limit], page.total
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ariacluster import units
-from ariacluster.cli.commands.completion import complete_nodes, complete_tags
+from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.domain.task import UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
@@ -84,6 +84,24 @@ SearchOption = Annotated[
     str,
     typer.Option("--search", "-s", metavar="TEXT", help="Only tasks with this text in name or link."),
 ]
+GroupOption = Annotated[
+    str,
+    typer.Option(
+        "--group", metavar="GROUP", help="The files of this group, by name or id.", autocompletion=complete_tasks
+    ),
+]
+WatchOption = Annotated[
+    bool,
+    typer.Option(
+        "--watch",
+        "--wait",
+        "-w",
+        help="Show progress until all are finished and delivered. Ctrl-C stops watching only.",
+    ),
+]
+ReplaceOption = Annotated[
+    bool, typer.Option("--replace", help="Replace the files of a folder that have changed at its source.")
+]
 
 
 def states_of(values: Iterable[str]) -> list[str]:
@@ -107,7 +125,7 @@ def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, 
 
 def describe_filter(matching: TaskFilter) -> str:
     """Return the filter in words, e.g. `failed, on nas`; empty if it matches all tasks."""
-    words = []
+    words = [f"in group {matching.group}"] if matching.group else []
     if matching.state:
         words.append(" or ".join(matching.state))
     if matching.node:

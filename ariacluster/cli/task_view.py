@@ -11,7 +11,7 @@ from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.domain.task import DEFAULT_PRIORITY, CopyState
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import LiveResource, LocationResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import GroupResource, LiveResource, LocationResource, TaskResource, TransferResource
 
 SHADES = "·░▒▓█"
 """How many of the pieces behind a cell are downloaded: from none to all."""
@@ -170,8 +170,8 @@ def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whol
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
-    is_running, progress, speed = task.status == "downloading", task.progress, task.download_speed
-    if task.status == "delivering":
+    is_running, progress, speed = task.status in ("downloading", "delivering"), task.progress, task.download_speed
+    if task.status == "delivering" and not task.group:
         total = sum(one.total_bytes for one in task.transfers)
         progress = 100 * sum(one.completed_bytes for one in task.transfers) / max(1, total)
         is_running, speed = progress > 0, sum(one.speed for one in task.transfers)
@@ -179,7 +179,7 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
     return [
         Cell(shown_id, "dim"),
         Cell(f"{state.text}*", state.style) if task.unsynced else state,
-        Cell(task.name),
+        Cell(title(task)),
         bar(progress / 100, BAR_WIDTH) if is_running else Cell(""),
         Cell(units.format_percent(progress) if has_started and (task.total_bytes or progress) else ""),
         Cell(units.format_size(task.total_bytes) if task.total_bytes else ""),
@@ -188,6 +188,15 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
         Cell(units.format_age(task.updated_at, now), "dim"),
         Cell(reason_text(task), "red" if task.status == "failed" else "dim"),
     ]
+
+
+def title(task: TaskResource) -> str:
+    """Return the name of a task; for a group, with the number of its files, and how many are downloaded."""
+    if task.group is None:
+        return task.name
+    done = sum(task.group.states.get(state, 0) for state in ("delivering", "completed"))
+    part = f"{units.format_count(done)} of " if 0 < done < task.group.file_count else ""
+    return f"{task.name}/ ({part}{units.plural(task.group.file_count, 'file')})"
 
 
 def reason_text(task: TaskResource) -> str:
@@ -210,10 +219,17 @@ def obstacles(task: TaskResource) -> list[str]:
 
 def next_steps(task: TaskResource) -> list[str]:
     """Return the commands that may repair a failed task, each with its purpose."""
+    if task.group and task.status == "failed" and task.group.states.get("failed"):
+        return [
+            f"see why: ariacluster task ls --state failed --group {task.id}",
+            f"try these files again: ariacluster task retry {task.id}",
+        ]
     if task.login_host:
         hosts = shlex.join(task.hosts_to_trust)
         return [f"if you trust this host: ariacluster task trust {task.id} {hosts} --user NAME"]
     steps = [f"add a new link: ariacluster task relink {task.id} URL"] if task.needs_link else []
+    if task.is_folder_link:
+        steps = [f"download the folder: ariacluster add --recursive {shlex.join(task.urls[:1])}"]
     return [*steps, f"or keep it anyway: ariacluster task keep {task.id}"] if task.can_keep else steps
 
 
@@ -253,7 +269,8 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     for label, urls in (("url", task.urls[:1]), ("mirrors", task.urls[1:])):
         facts.extend((label if i == 0 else "", Text(plain(url))) for i, url in enumerate(urls))
     options = [
-        ("file name", task.out),
+        *(_group_facts(task.group) if task.group else [("file name", task.out)]),
+        ("group", f"{task.parent.name} ({task.parent.id})" if task.parent else None),
         ("folder", task.dir),
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
@@ -268,7 +285,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("source", f"a {task.document} file" if task.document else None),
         ("info hash", task.info_hash),
         ("secrets", ", ".join(task.secrets)),
-        ("attempt", f"{task.attempt} of at most {task.max_attempts}" if task.attempt else None),
+        ("attempt", f"{task.attempt} of at most {task.max_attempts}" if task.attempt and not task.group else None),
         ("added", _format_time(task.created_at, now)),
         ("changed", _format_time(task.updated_at, now)),
         ("cluster", UNSYNCED if task.unsynced else None),
@@ -285,6 +302,15 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     if len(task.files) > 1 or not task.locations:
         lines.extend(_files(task, width))
     return lines
+
+
+def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
+    return [
+        ("files", ", ".join(f"{units.format_count(count)} {state}" for state, count in group.states.items() if count)),
+        ("revision", group.revision),
+        ("include", shlex.join(group.include)),
+        ("exclude", shlex.join(group.exclude)),
+    ]
 
 
 def _state_line(task: TaskResource, now: datetime) -> Text:

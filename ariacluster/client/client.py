@@ -216,7 +216,7 @@ class NodeClient:
 
     def _for_listing(self) -> Transport:
         transport = copy.copy(self._transport)
-        transport.deadline += 2 * LISTING_TIMEOUT_S  # adding the files may take as long as listing them
+        transport.work_s = 2 * LISTING_TIMEOUT_S  # adding the files may take as long as listing them
         return transport
 
     # -- the cluster

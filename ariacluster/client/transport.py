@@ -139,6 +139,8 @@ class Transport:
     ) -> None:
         self.url = url
         self.deadline = deadline
+        self.work_s = 0.0
+        """Further seconds that the node may take to answer a request. They don't count for retries."""
         self.token = token
         self.is_stale = False
         self.is_patient = False
@@ -197,7 +199,7 @@ class Transport:
         while True:
             error: AriaClusterError
             try:
-                response = await self._request(method, path, query, body, headers, budget.left)
+                response = await self._request(method, path, query, body, headers, budget.left + self.work_s)
             except ConnectFailed as problem:
                 error = self._not_reached(str(problem))
                 # A node that is starting refuses connections. After a timeout, probably no machine has this address.
@@ -325,6 +327,8 @@ class Transport:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 addresses = await _resolve(host, port)
                 sock = await start_connection(addresses, happy_eyeballs_delay=ADDRESS_DELAY_S, interleave=1)
+                if self.work_s:
+                    _enable_keepalive(sock)
                 reader, writer = await asyncio.open_connection(
                     sock=sock, ssl=tls, server_hostname=host if tls else None
                 )
@@ -368,6 +372,14 @@ class Transport:
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
+
+
+def _enable_keepalive(sock: socket.socket) -> None:
+    """Notice within half a minute if the node's machine is gone, which looks like a node that is still working."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT"):
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), 5)
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:

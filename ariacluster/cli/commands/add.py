@@ -17,17 +17,27 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.commands.add_groups import GroupAdder
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
-from ariacluster.cli.task_options import ARGUMENTS, node_on_this_machine, parse_copies, parse_pairs, parse_start_time
+from ariacluster.cli.task_options import (
+    ARGUMENTS,
+    ReplaceOption,
+    WatchOption,
+    node_on_this_machine,
+    parse_copies,
+    parse_pairs,
+    parse_start_time,
+)
 from ariacluster.cli.task_view import locations
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.pasted_links import find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
+from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -68,6 +78,9 @@ def add_to(app: typer.Typer) -> None:
         "grep iso links.txt | ariacluster add --input-file - --priority low",
         "ariacluster add https://a.example/f.zip --mirror https://b.example/f.zip --checksum sha-256=…",
         "ariacluster add https://ann:PASSWORD@data.example/f.nc --option trusted-hosts=login.example",
+        "ariacluster add hf://ORG/MODEL --include '*Q4_K_M*' --copies all",
+        "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw' --dry-run",
+        "ariacluster add --group papers https://a.example/one.pdf https://b.example/two.pdf",
     ]
     command(app, "add", examples=examples)(add)
     command(app, "create", hidden=True, examples=["ariacluster create https://example.org/disk.iso"])(add)
@@ -79,7 +92,7 @@ async def add(
         list[str] | None,
         typer.Argument(
             metavar="URL",
-            help="http, https, ftp, sftp or magnet link, or a .torrent, .metalink or .meta4 file.",
+            help="http, https, ftp, sftp, magnet, hf or s3 link, or a .torrent, .metalink or .meta4 file.",
         ),
     ] = None,
     input_file: Annotated[
@@ -95,7 +108,9 @@ async def add(
         list[str] | None,
         typer.Option("--mirror", metavar="URL", help="Another link to the same file (single URL only)."),
     ] = None,
-    out: Annotated[str | None, typer.Option("--out", metavar="NAME", help="File name (single URL only).")] = None,
+    out: Annotated[
+        str | None, typer.Option("--out", metavar="NAME", help="Name of the file or folder (single URL only).")
+    ] = None,
     folder: Annotated[
         str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the node's download folder.")
     ] = None,
@@ -164,19 +179,46 @@ async def add(
             help="Pause a torrent or magnet link as soon as its files are known. `task show` then lists them.",
         ),
     ] = False,
-    force: Annotated[bool, typer.Option("--force", help="Add it even if it is already in the list.")] = False,
-    watch: Annotated[
-        bool,
-        typer.Option(
-            "--watch",
-            "-w",
-            help="Show progress until all are finished and delivered. Ctrl-C stops watching only.",
-        ),
+    force: Annotated[
+        bool, typer.Option("--force", help="Add it even if it is already in the list, or a folder that doesn't fit.")
     ] = False,
+    watch: WatchOption = False,
+    recursive: Annotated[
+        bool, typer.Option("--recursive", "-r", help="Download a folder with all its subfolders, as a group.")
+    ] = False,
+    include: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--include", metavar="PATTERN", help="Only the folder's files whose path matches, such as '*.gguf'."
+        ),
+    ] = None,
+    exclude: Annotated[
+        list[str] | None, typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.")
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show the files of a folder or group, and whether they fit.")
+    ] = False,
+    replace: ReplaceOption = False,
+    group: Annotated[
+        str | None,
+        typer.Option("--group", metavar="NAME", help="Add the links as one group, in a folder of this name."),
+    ] = None,
+    hf_token: Annotated[
+        str, typer.Option("--hf-token", metavar="TOKEN", help="Your token for Hugging Face. Default: $HF_TOKEN.")
+    ] = "",
+    hf_endpoint: Annotated[
+        str,
+        typer.Option(
+            "--hf-endpoint",
+            metavar="URL",
+            help="A mirror of Hugging Face. Default: $HF_ENDPOINT, or the setting hf_endpoint.",
+        ),
+    ] = "",
 ) -> int:
     """Add downloads: one task per URL, file or line of a list.
 
     The cluster chooses the nodes. Invalid links and duplicates are reported and skipped.
+    A folder or model becomes a group; add it again to get what is new in it.
     """
     common = TaskCreate(
         out=out,
@@ -196,8 +238,14 @@ async def add(
         force=force,
     )
     requests = requests_for_urls(urls or [], mirror or [], common)
+    text = "" if input_file is None else _read(input_file)
     if input_file is not None:
-        requests.extend(requests_from_file(input_file, common))
+        requests.extend(requests_from_list(text, input_file, common))
+    recursive = recursive or replace or bool(include or exclude)
+    if group is not None and (recursive or out or mirror or choose_files):
+        raise typer.BadParameter(
+            "This is for plain links to files. To name a folder, use `--out`.", param_hint="--group"
+        )
     if choose_files:
         requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
     if not requests and input_file is None:
@@ -207,20 +255,38 @@ async def add(
     if not requests:
         invocation.output.note("The list is empty. Nothing was added.")
     output = invocation.output
-    async with invocation.client() as client:
+    hub = hf_endpoint or os.environ.get("HF_ENDPOINT", "")
+    groups = GroupAdder(
+        output=output,
+        common=GroupCreate(include=include or [], exclude=exclude or [], replace=replace, hub=hub),
+        token=hf_token,
+        recursive=recursive or dry_run,
+        dry_run=dry_run,
+        verbose=not watch,
+    )
+    async with invocation.client(sends_password=any(groups.has_token_for(item.task) for item in requests)) as client:
         if deliver_to == HERE:
             here = await node_on_this_machine(client)
+            common = msgspec.structs.replace(common, deliver_to=here)
             requests = [item._replace(task=msgspec.structs.replace(item.task, deliver_to=here)) for item in requests]
+        if group is not None and requests:
+            # The list comes first, so that errors have its line numbers.
+            await groups.add_list(client, group, "\n".join(filter(None, [text, *(urls or [])])), common)
+            requests = []
+        requests = [item for item in requests if not await groups.take_folder(client, item.task, item.source)]
         return_tasks = watch or output.format == "json"
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
+        added = Added([*groups.tasks, *added.tasks], added.code or groups.code)
         if choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
             output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
         if watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks) or added.code
-    if output.format == "json":
+    if dry_run and not output.for_people:
+        output.document(groups.previews)
+    elif output.format == "json":
         output.document(added.tasks)
     return added.code
 
@@ -443,10 +509,10 @@ def _document_kind(source: str) -> str | None:
     return None if find_links(source) else DOCUMENTS.get(Path(source).suffix.lower())
 
 
-def requests_from_file(path: str, common: TaskCreate) -> list[TaskRequest]:
-    """Return the tasks in a list. Options in the list override those of the command line."""
+def requests_from_list(text: str, path: str, common: TaskCreate) -> list[TaskRequest]:
+    """Return the tasks in the list from `path`. Options in the list override those of the command line."""
     try:
-        entries = parse(_read(path))
+        entries = parse(text)
     except InvalidInput as error:
         raise typer.BadParameter(error.detail, param_hint="--input-file") from None
     name = "stdin" if path == "-" else path

@@ -4,19 +4,32 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
+from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task_actions, task_files, task_verify
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.progress_view import watch_all, watch_tasks
 from ariacluster.cli.task_list_watch import watch_list
-from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
+from ariacluster.cli.task_options import (
+    GroupOption,
+    NodeOption,
+    SearchOption,
+    StateOption,
+    TagOption,
+    describe_filter,
+    filter_of,
+)
 from ariacluster.cli.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import LiveResource, TaskResource
+
+SHOWN_FILES = 20
+"""Files of a group that fit on a screen together with its details."""
 
 
 def add_to(app: typer.Typer) -> None:
@@ -49,6 +62,7 @@ async def ls(
     node: NodeOption = None,
     tag: TagOption = None,
     search: SearchOption = "",
+    in_group: GroupOption = "",
     sort: Annotated[
         str,
         typer.Option(
@@ -64,7 +78,7 @@ async def ls(
     everything: Annotated[bool, typer.Option("--all", "-a", help="Show all tasks, without a limit.")] = False,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Update continuously until Ctrl-C.")] = False,
 ) -> None:
-    """List the tasks, by default in the order they were added."""
+    """List the tasks, by default in the order they were added. A group is one row; `--group` opens it."""
     if sort.removeprefix("-") not in ("", *routes.SORTS):
         raise typer.BadParameter(
             f"Unknown sort key {sort!r}. Valid keys: {', '.join(routes.SORTS)}.", param_hint="--sort"
@@ -72,6 +86,10 @@ async def ls(
     matching = filter_of(state, node, tag, search)
     output = invocation.output
     async with invocation.client() as client:
+        if in_group:
+            if (found := await client.task(in_group)).group is None:
+                raise InvalidInput("group.no_group", id=found.id)
+            matching = replace(matching, group=found.id)
         if watch:
             await watch_list(output, client, matching, sort)
             return
@@ -105,6 +123,7 @@ async def _list_tasks(
             node=matching.node or "",
             tags=matching.tag,
             q=matching.q,
+            group=matching.group,
             sort=sort,
             limit=routes.MAX_LIMIT if limit is None else limit,
             next_page=next_page,
@@ -130,13 +149,27 @@ async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
             invocation.output.document(found)
             return
         live = await _live_details(client, found)
+        files = await _group_files(client, found, invocation.output.width)
     lines = task_details(found, invocation.output.width, datetime.now(UTC), live=live)
-    invocation.output.lines(lines)
+    invocation.output.lines([*lines, *files])
+
+
+async def _group_files(client: NodeClient, task: TaskResource, width: int) -> list[Text]:
+    """Return a table of a group's first files; only the failed ones if it has too many to show."""
+    if task.group is None:
+        return []
+    count = task.group.file_count
+    states = ["failed"] if count > SHOWN_FILES and task.group.states.get("failed") else []
+    files = (await client.page(group=task.id, states=states, limit=SHOWN_FILES)).tasks
+    lines = [Text(), *task_table(files, width, datetime.now(UTC), whole_ids=False)]
+    if count > len(files):
+        lines.append(Text(f"To list all {count:,} files: ariacluster task ls --all --group {task.id}", style="dim"))
+    return lines
 
 
 async def _live_details(client: NodeClient, task: TaskResource) -> LiveResource | None:
     """Return the details of a running download, or the files of a paused one; None if that is not available."""
-    if task.status not in ("downloading", "paused"):
+    if task.group or task.status not in ("downloading", "paused"):
         return None
     try:
         return await client.task_details(task.id)
@@ -150,7 +183,7 @@ async def watch(
         list[str] | None,
         typer.Argument(
             metavar="ID",
-            help="Task ids, or their first digits. Default: all unfinished tasks.",
+            help="Task ids, their first digits, or names of groups. Default: all unfinished tasks.",
             autocompletion=complete_tasks,
         ),
     ] = None,

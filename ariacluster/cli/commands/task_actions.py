@@ -37,17 +37,21 @@ from ariacluster.units import format_count, format_size, plural
 
 TaskArgument = Annotated[
     str,
-    typer.Argument(metavar="ID", help="Task id, or its first digits.", autocompletion=complete_tasks),
+    typer.Argument(
+        metavar="ID", help="Task id, its first digits, or the name of a group.", autocompletion=complete_tasks
+    ),
 ]
 TaskArguments = Annotated[
     list[str],
-    typer.Argument(metavar="ID", help="Task ids, or their first digits.", autocompletion=complete_tasks),
+    typer.Argument(
+        metavar="ID", help="Task ids, their first digits, or names of groups.", autocompletion=complete_tasks
+    ),
 ]
 OptionalTaskArguments = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="ID",
-        help="Task ids, or their first digits; - reads them from stdin.",
+        help="Task ids, their first digits, or names of groups; - reads them from stdin.",
         autocompletion=complete_tasks,
     ),
 ]
@@ -400,6 +404,7 @@ async def _run_action(
         async with invocation.client() as client:
             found = [await client.task(ref) for ref in refs]
         size = sum(task.stored_bytes for task in found)
+        refs = [task.id for task in found]  # a name may mean another group by the time of the answer
         confirm_or_exit(invocation.output, [], _deletion_question(len(found), size), yes)
 
     async def run_one(client: NodeClient, ref: str) -> Any:

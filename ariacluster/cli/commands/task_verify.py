@@ -1,7 +1,7 @@
 """`task verify`: have the nodes check all bytes of finished files, and report what they find."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Annotated
 
 import msgspec
@@ -71,7 +71,7 @@ async def verify(
         list[str] | None,
         typer.Argument(
             metavar="ID",
-            help="Task ids, or their first digits; - reads them from stdin. Default: all tasks that have files.",
+            help="Task ids, their first digits, or names of groups; - reads them from stdin. Default: all tasks that have files.",
             autocompletion=complete_tasks,
         ),
     ] = None,
@@ -103,15 +103,28 @@ async def verify(
 async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource]:
     """Start the checks, and return the tasks as they were before."""
     tasks = {task.id: task for task in [await client.task(ref) for ref in refs]}
+    before = await _open_groups(client, tasks.values())
     for task_id in tasks:
         await client.run_action(task_id, "verify")
-    return list(tasks.values())
+    return list(before.values())
+
+
+async def _open_groups(client: NodeClient, tasks: Iterable[TaskResource]) -> dict[str, TaskResource]:
+    """Return the tasks by id, with the downloaded files of each group in its place."""
+    found: dict[str, TaskResource] = {}
+    for task in tasks:
+        if task.group:
+            files = client.each_task(group=task.id)
+            found |= {file.id: file async for file in files if file.result or _copies(file)}
+        else:
+            found[task.id] = task
+    return found
 
 
 async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
     """Like `_start_given`, for the matching tasks that have files."""
     found = client.each_task(states=matching.state, node=matching.node or "", tags=matching.tag, q=matching.q)
-    tasks = {task.id: task async for task in found if task.locations or task.damaged}
+    tasks = await _open_groups(client, [task async for task in found if task.group or _copies(task)])
     ids, started = list(tasks), []
     for start in range(0, len(ids), MAX_IDS):
         started += (await client.bulk_action("verify", TaskFilter(ids=ids[start : start + MAX_IDS]))).done
@@ -225,9 +238,11 @@ class VerificationView:
 
     def _print(self, report: Report) -> None:
         self.reports.append(report)
+        # The intact files of a group would bury the others, so the summary only counts them.
+        is_intact = report.ok and all(copy.result == "intact" for copy in report.copies)
         if self._output.format == "ndjson":
             self._output.record(report)
-        elif self._output.for_people:
+        elif self._output.for_people and not (is_intact and self._verification.tasks[report.id].parent):
             for line in report_lines(report):
                 self._output.sentence(line)
 

@@ -194,14 +194,16 @@ class TaskActions:
         return sizes
 
     def find(self, task_id: str) -> Task:
-        """Return a task by its id or a unique prefix of it. Raises `TaskNotFound` or `Conflict`."""
+        """Return a task by its id or a unique prefix of it, or a group by its name. Raises `TaskNotFound` or `Conflict`."""
         tasks = self._replica.state.tasks
         wanted = task_id.lower()
         if (task := tasks.get(wanted)) is not None:
             return task
         found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
+        named = [group for group in self._replica.state.all_groups() if group.spec.out == task_id.removesuffix("/")]
+        found += named
         if len(found) > 1:
-            raise Conflict("refused.several_tasks", n=len(found), id=task_id)
+            raise Conflict("group.ambiguous" if named else "refused.several_tasks", n=len(found), id=task_id)
         if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
             raise NoQuorum("standalone.unknown_task", id=task_id)
         if not found:

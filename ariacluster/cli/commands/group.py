@@ -1,0 +1,79 @@
+"""`group`: list and synchronize groups. `add` creates them, and the commands for tasks do everything else."""
+
+from datetime import UTC, datetime
+from typing import Annotated
+
+import typer
+from msgspec.structs import replace
+
+from ariacluster.cli.command_groups import Invocation, command, group
+from ariacluster.cli.commands import task as task_commands
+from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.group_view import change_lines, listing_spinner
+from ariacluster.cli.progress_view import watch_tasks
+from ariacluster.cli.task_options import ReplaceOption, WatchOption
+from ariacluster.cli.task_view import task_table
+from ariacluster.protocol.groups import SyncRequest
+
+GroupArgument = Annotated[
+    str, typer.Argument(metavar="GROUP", help="The group's name or id.", autocompletion=complete_tasks)
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    examples = [
+        "ariacluster add --recursive https://example.org/photos/  # add a folder as a group",
+        "ariacluster group sync photos                            # download what is new in it",
+        "ariacluster task edit photos --copies 2                  # the commands for tasks take a group, too",
+    ]
+    groups = group("group", "List and update folders, models and named lists of links.", examples)
+    app.add_typer(groups)
+    command(groups, "ls", examples=["ariacluster group ls"])(ls)
+    command(groups, "show", examples=["ariacluster group show photos"])(show)
+    sync_examples = ["ariacluster group sync photos --dry-run", "ariacluster group sync photos --replace --watch"]
+    command(groups, "sync", examples=sync_examples)(sync)
+
+
+async def ls(invocation: Invocation) -> None:
+    """List the groups."""
+    output = invocation.output
+    async with invocation.client() as client:
+        groups = [task async for task in client.each_task() if task.group]
+    if not output.for_people:
+        output.document(groups)
+    elif groups:
+        output.lines(task_table(groups, output.width, datetime.now(UTC), whole_ids=not output.console.is_terminal))
+    else:
+        output.note("No groups yet. Add one: ariacluster add --recursive URL")
+
+
+async def show(invocation: Invocation, ref: GroupArgument) -> None:
+    """Show a group and its first files. `task ls --group` lists all of them."""
+    await task_commands.show(invocation, ref)
+
+
+async def sync(
+    invocation: Invocation,
+    ref: GroupArgument,
+    replace_changed: ReplaceOption = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what has changed.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Add the files even if they don't fit.")] = False,
+    watch: WatchOption = False,
+) -> int:
+    """Compare a group with its source, and download the new, failed and missing files. Nothing is deleted."""
+    output = invocation.output
+    async with invocation.client() as client:
+        with listing_spinner(output):
+            result = await client.sync_group(ref, SyncRequest(replace=replace_changed, dry_run=dry_run, force=force))
+        if output.for_people:
+            output.lines(change_lines(result.changes, replace=replace_changed))
+        elif output.format == "ndjson":
+            output.record(result)
+        if dry_run:
+            output.note("This was a dry run. Nothing was changed.")
+        elif watch:
+            return await watch_tasks(invocation, client, [result.task], lambda tasks: replace(result, task=tasks[0]))
+    if output.format == "json":
+        output.document(result)
+    return ExitCode.DONE

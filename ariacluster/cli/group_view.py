@@ -1,0 +1,84 @@
+"""The files of a folder before it is added, and its changes since."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+
+from rich.text import Text
+
+from ariacluster.cli.output import Output
+from ariacluster.cli.safe_text import plain
+from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
+from ariacluster.units import format_count, format_size, plural
+
+
+def listing_spinner(output: Output) -> AbstractContextManager[object]:
+    return output.err_console.status("Listing the files …", spinner="line") if output.live else nullcontext()
+
+
+def describe_files(files: GroupPreview) -> str:
+    """Return number and size, such as `3 files, at least 2.0 GB`."""
+    count = plural(files.file_count, "file")
+    if files.unsized_count and not files.total_bytes:
+        return f"{count} of unknown size"
+    return f"{count}, {'at least ' if files.unsized_count else ''}{format_size(files.total_bytes)}"
+
+
+def preview_lines(preview: GroupPreview) -> list[Text]:
+    """Return the tree, its totals, and where it would go. No name is shortened: users write their patterns from them."""
+    lines = [Text(plain(f"{'':>8}  {preview.name}/"), style="bold"), *_tree_lines(preview.tree)]
+    if hidden := preview.file_count - sum(not entry.is_folder for entry in preview.tree):
+        lines.append(Text(f"{'':>8}  … and {plural(hidden, 'more file')}", style="dim"))
+    excluded = f" ({format_count(preview.excluded_count)} left out)" if preview.excluded_count else ""
+    target = f"Folder: {preview.folder} on {preview.deliver_to_name}."
+    if preview.free_bytes is not None and not preview.space_problem:
+        fits = "" if preview.unsized_count else "The files fit: "
+        target += f" {fits}{format_size(preview.free_bytes)} free."
+    return [*lines, Text(f"{describe_files(preview)}{excluded}.", style="bold"), Text(plain(target))]
+
+
+def _tree_lines(tree: Sequence[TreeEntry]) -> Iterator[Text]:
+    children = defaultdict(list)
+    for entry in tree:
+        children[entry.path.rpartition("/")[0]].append(entry)
+    stack = [(entry, "") for entry in reversed(children[""])]
+    while stack:
+        entry, indent = stack.pop()
+        parent, _, name = entry.path.rpartition("/")
+        branch, below = ("└─ ", "   ") if entry is children[parent][-1] else ("├─ ", "│  ")
+        size = "?" if entry.unsized_count else format_size(entry.total_bytes)
+        line = Text.assemble((f"{size:>8}  {indent}{branch}", "dim"), plain(name))
+        if entry.is_folder and name:
+            line.append("/").append(f"  {plural(entry.file_count, 'file')}", style="dim")
+            stack.extend((child, indent + below) for child in reversed(children[entry.path]))
+        yield line
+
+
+def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
+    """Return a line for each file that differs from the source, then the totals."""
+    lines, totals = [], []
+    for label, files, style in (
+        ("new", changes.new, "green"),
+        ("to retry", changes.retried, "cyan"),
+        ("to replace" if replace else "changed", changes.changed, "yellow"),
+        ("gone", changes.gone, "dim"),
+    ):
+        more = files.count - len(files.paths)
+        paths = [*files.paths, f"… and {format_count(more)} more"] if more else files.paths
+        lines.extend(Text.assemble((f"{label:<12}", style), plain(path)) for path in paths)
+        if files.count:
+            size = f" ({format_size(files.total_bytes)})" if files.total_bytes else ""
+            totals.append(f"{format_count(files.count)} {label}{size}")
+    totals = [*(totals or ["Nothing new"]), f"{format_count(changes.unchanged_count)} unchanged"]
+    unverified = plural(changes.unverified_count, "file")
+    notes = {
+        f"The server gives no checksum or date for {unverified}, so a change may go unnoticed.": changes.unverified_count,
+        "Changed files keep their old content. Use --replace to download them again.": changes.changed.count
+        and not replace,
+        "Files that are gone from the source stay in your folder.": changes.gone.count,
+    }
+    return [
+        *lines,
+        Text(f"{', '.join(totals)}.", style="bold"),
+        *(Text(note) for note, applies in notes.items() if applies),
+    ]
