@@ -23,11 +23,22 @@ from .terminal import Terminal, open_terminal
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.needed]
 
-SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example")
+SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example", "huggingface.co")
 CONTENT = bytes(range(256)) * 4096
 REFERENCE_PAGES = [
     f"docs/{name}.md"
-    for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits", "servers", "copies")
+    for name in (
+        "api",
+        "clients",
+        "cli",
+        "clustering",
+        "scheduling",
+        "web-ui",
+        "limits",
+        "servers",
+        "copies",
+        "folders",
+    )
 ]
 
 PLACEHOLDERS = {
@@ -106,6 +117,14 @@ class Home:
         file.write_bytes(CONTENT)
 
         async def send(request: web.Request) -> web.StreamResponse:
+            if request.path == "/photos/":
+                return web.Response(
+                    text='<title>Index of /photos/</title><a href="a.jpg">a.jpg</a>', content_type="text/html"
+                )
+            if request.path.startswith("/api/models/"):
+                lfs = {"oid": hashlib.sha256(CONTENT).hexdigest(), "size": len(CONTENT)}
+                tree = [{"type": "file", "path": "Q4_K_M.gguf", "oid": "b" * 40, "size": len(CONTENT), "lfs": lfs}]
+                return web.json_response(tree if "/tree/" in request.path else {"sha": "a" * 40})
             if "-page-" in request.path:
                 return web.Response(text="<html>Sign in", content_type="text/html")
             return web.Response(status=404) if "failed" in request.path else web.FileResponse(file)
@@ -256,7 +275,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
     for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
         if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
-        if "ariacluster task " in command:
+        if "ariacluster task " in command and " photos" not in command:
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
         if "transfer --to" in command:
             await home.nas.call("POST", "/cluster/transfer", {"node": "workstation"})

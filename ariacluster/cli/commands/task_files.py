@@ -4,7 +4,7 @@ import asyncio
 import os
 import re
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Annotated
@@ -27,7 +27,7 @@ from ariacluster.protocol.requests import (
     MIN_SHARE_LIFETIME_S,
     ShareRequest,
 )
-from ariacluster.protocol.resources import TaskFilesResource
+from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource, TaskResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -64,17 +64,21 @@ async def get(
     Run it again to continue after an interruption. A download that is still running is saved as it arrives.
     """
     async with invocation.client() as client:
-        files = await client.files(task)
-        targets = _choose_targets(files, path)
+        found = await client.task(task)
+        if found.group:
+            sources, targets = await _files_of_group(client, found, path)
+        else:
+            files = await client.files(found.id)
+            sources, targets = [(files.id, file) for file in files.files], _choose_targets(files, path)
         saved = []
         with _progress(invocation.output) as progress:
-            for file, target in zip(files.files, targets, strict=True):
-                bar = progress.add_task(target.name, total=file.length or None)
+            for (task_id, file), target in zip(sources, targets, strict=True):
+                bar = progress.add_task(plain(target.name), total=file.length or None)
 
                 def show(done: int, total: int, bar: object = bar) -> None:
                     progress.update(bar, completed=done, total=total)  # type: ignore[arg-type]
 
-                length = await _save(client, file.task or files.id, 1 if file.task else file.index, target, show)
+                length = await _save(client, task_id, file.index, target, show)
                 saved.append(SavedFile(str(target), length))
                 progress.remove_task(bar)
     if not invocation.output.for_people:
@@ -141,8 +145,33 @@ def _qr_code(url: str) -> list[Text]:
     return [Text(line, style="black on white", no_wrap=True) for line in lines]
 
 
+async def _files_of_group(
+    client: NodeClient, group: TaskResource, path: str
+) -> tuple[list[tuple[str, TaskFileResource]], list[Path]]:
+    """Return each file with the id of its task, and where to save it. One response couldn't list all of a large group."""
+    if group.status not in ("completed", "delivering"):
+        raise Conflict(
+            f"The group is {group.status}, so files are missing. To see them: ariacluster task show {group.id}"
+        )
+    sources: list[tuple[str, TaskFileResource]] = []
+    async for task in client.each_task(group=group.id):
+        if task.status != "canceled":
+            _check_available(files := await client.files(task.id))
+            sources.extend((task.id, file) for file in files.files)
+    names = [_relative_path(file.path.removeprefix(group.dir and f"{group.dir}/")) for _, file in sources]
+    return sources, _targets_in(path, map(str, names))
+
+
 def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
     """Return where to save each file. Raises an error if there is none, or if a name leads out of the folder."""
+    _check_available(files)
+    names, destination = [_relative_path(file.name) for file in files.files], Path(path).expanduser()
+    if len(names) == 1 and path and not path.endswith(os.sep) and not destination.is_dir():
+        return [destination]
+    return _targets_in(path, (str(name) if len(names) > 1 else name.name for name in names))
+
+
+def _check_available(files: TaskFilesResource) -> None:
     if files.node is None or not files.files:
         raise NotFound("file_error.node_removed" if files.complete and not files.node else "The task has no files yet.")
     if not files.online:
@@ -151,15 +180,19 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
         raise Unavailable(f"The files are on {files.node.name}, which is {state}.{seen} Try again when it is back.")
     if len(files.files) < files.file_count:
         raise Conflict(f"The task has too many files to list. Save them as an archive: /tasks/{files.id}/archive")
-    names = [PurePosixPath(file.name) for file in files.files]
-    for name in names:
-        if name.is_absolute() or ".." in name.parts or not name.parts or "\0" in str(name):
-            raise InvalidInput(f"The node sent the file name {str(name)!r}, which does not stay in the folder.")
+
+
+def _relative_path(text: str) -> PurePosixPath:
+    name = PurePosixPath(text)
+    if name.is_absolute() or ".." in name.parts or not name.parts or "\0" in text:
+        raise InvalidInput(f"The node sent the file name {text!r}, which does not stay in the folder.")
+    return name
+
+
+def _targets_in(path: str, names: Iterable[str]) -> list[Path]:
     destination = Path(path).expanduser()
-    if len(names) == 1 and path and not path.endswith(os.sep) and not destination.is_dir():
-        return [destination]
     # Save no hidden files: in a home folder they would configure programs. Names must also be valid on a Windows disk.
-    visible = (re.sub(r"^\.", "_", str(name) if len(names) > 1 else name.name) for name in names)
+    visible = (re.sub(r"^\.", "_", name) for name in names)
     targets = [destination / name for name in portable_paths(visible)]
     for folder in {target.parent for target in targets}:
         if not Path(os.path.realpath(folder)).is_relative_to(os.path.realpath(destination)):

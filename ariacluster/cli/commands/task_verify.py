@@ -71,7 +71,7 @@ async def verify(
         list[str] | None,
         typer.Argument(
             metavar="ID",
-            help="Task ids, their first digits, or names of groups; - reads them from stdin. Default: all tasks that have files.",
+            help="Task ids, their first digits, or names of groups; - reads them from stdin. Default: all that have files.",
             autocompletion=complete_tasks,
         ),
     ] = None,

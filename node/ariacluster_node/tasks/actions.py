@@ -1,6 +1,7 @@
 """Show, edit, pause, move, relink and remove tasks and groups. Responses include the caller's own changes."""
 
 from collections import Counter
+import re
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -200,7 +201,9 @@ class TaskActions:
         if (task := tasks.get(wanted)) is not None:
             return task
         found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
-        named = [group for group in self._replica.state.all_groups() if group.spec.out == task_id.removesuffix("/")]
+        # A server may choose a group's name, which must not stand in for the id of a removed task.
+        groups = () if re.fullmatch("[0-9a-f]{16}", wanted) else self._replica.state.all_groups()
+        named = [group for group in groups if group.spec.out == task_id.removesuffix("/")]
         found += named
         if len(found) > 1:
             raise Conflict("group.ambiguous" if named else "refused.several_tasks", n=len(found), id=task_id)

@@ -1,0 +1,164 @@
+"""Folders, models and groups on the command line."""
+
+import asyncio
+import json
+import os
+import pty
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from tests.integration.groups.test_sync import content
+from tests.support import nodes
+from tests.support.cli import Ran, ariacluster, launch
+from tests.support.nodes import Node
+from tests.support.servers.folder_servers import folder_server
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(240)]
+
+
+class Site(NamedTuple):
+    """A node, and a web server for the folder `root`."""
+
+    node: Node
+    root: Path
+    url: str
+
+    def publish(self, folder: str, files: dict[str, str]) -> str:
+        for name, text in files.items():
+            (self.root / folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / folder / name).write_text(text)
+        return f"{self.url}/{folder}/"
+
+    async def run(self, *arguments: str, code: int = 0, stdin: str = "", **environ: str) -> Ran:
+        environ = {"HF_TOKEN": "", "HF_ENDPOINT": ""} | environ
+        ran = await ariacluster(*arguments, url=self.node.address, stdin=stdin, environ=environ)
+        assert ran.code == code, ran
+        return ran
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
+    data, root, work = map(tmp_path_factory.mktemp, ("nodes", "root", "server"))
+    async with nodes.cluster(data, 2) as cluster, folder_server("python", root, work) as url:
+        yield Site(cluster.nodes[0], root, url)
+
+
+async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: Path) -> None:
+    files = {".hidden": "1", "a b/[red]ü.txt": "22"}
+    add = [
+        "add",
+        "-r",
+        site.publish("raw", files | {"x.tmp": "3"}),
+        "--exclude",
+        "*.tmp",
+        "--out",
+        "trip",
+        "--dir",
+        "in",
+    ]
+    preview = (await site.run(*add, "--dry-run")).out
+    assert "│  └─ [red]ü.txt" in preview and "2 files" in preview and "(1 left out)" in preview
+    await site.run("task", "show", "trip", code=1)
+
+    await site.run(*add, "--wait")
+    assert content(site.node.downloads / "in/trip") == files
+    rows = (await site.run("task", "ls")).out
+    assert "trip/ (2 files)" in rows and ".hidden" not in rows
+    assert "trip/ (2 files)" in (await site.run("group", "ls")).out
+    assert ".hidden" in (await site.run("task", "ls", "--group", "trip")).out
+    assert ".hidden" in (await site.run("group", "show", "trip")).out
+    await site.run("task", "get", "trip", "-O", str(tmp_path))
+    assert content(tmp_path / "trip") == files
+
+
+async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> None:
+    await site.run("add", "-r", site.publish("checked", {"good": "1", "bad": "2"}), "--node", site.node.name, "--wait")
+    await site.run("task", "verify", "checked")
+    (site.node.downloads / "checked/bad").write_text("3")
+    report = (await site.run("task", "verify", "checked", code=1)).out
+    assert "checked/bad" in report and "good" not in report
+
+
+async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
+    link = site.publish("notes", {"edited": "1", "deleted": "2"})
+    os.utime(site.root / "notes/edited", (1e9, 1e9))
+    await site.run("add", "-r", link, "--wait")
+    site.publish("notes", {"edited": "11", "added": "3"})
+    (site.root / "notes/deleted").unlink()
+
+    report = (await site.run("group", "sync", "notes", "--dry-run")).out
+    assert report.split()[:6] == ["new", "added", "changed", "edited", "gone", "deleted"] and "--replace" in report
+    result = json.loads((await site.run("group", "sync", "notes", "--replace", "--wait", "-o", "json")).out)
+    assert content(site.node.downloads / "notes") == {"edited": "11", "added": "3", "deleted": "2"}
+    assert (result["task"]["status"], result["changes"]["new"]["paths"]) == ("completed", ["added"])
+    assert "Nothing new, 2 unchanged." in (await site.run("add", "-r", link)).out
+
+
+async def test_link_to_a_folder_is_offered(site: Site) -> None:
+    link, page = site.publish("offered", {"a": "1"}), site.publish("page", {"index.html": "<p>Hello"})
+    ran = await site.run("add", link, page, "--paused", "-o", "json", code=1)
+    assert f"ariacluster add --recursive {link}" in ran.err
+    assert [task["urls"] for task in json.loads(ran.out)] == [[page]]
+    await site.run("add", link, "--out", "offered.html", "--wait")
+
+    keyboard, terminal = pty.openpty()
+    try:
+        os.write(keyboard, b"y\n")
+        process = await launch("add", link, "--wait", url=site.node.address, stdin=terminal)
+        _, err = await asyncio.wait_for(process.communicate(), 60)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    assert b"[y/N]" in err and content(site.node.downloads / "offered") == {"a": "1"}
+
+
+async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_path: Path) -> None:
+    link = site.publish("links", {"a": "1"})
+    ran = await site.run("add", "--group", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)
+    assert "task retry" in ran.err
+    await site.run("task", "get", "papers", "-O", str(tmp_path), code=1)
+    site.publish("links", {"b": "2"})
+    await site.run("task", "retry", "papers")
+    await site.run("task", "watch", "papers")
+    assert content(site.node.downloads / "papers") == {"a": "1", "b": "2"}
+
+
+async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
+    for name, folder in (("twin", "a"), ("twin", "b"), ("a" * 16, "")):
+        body = {"text": f"{site.url}/x", "name": name, "defaults": {"dir": folder, "paused": True}}
+        assert (await site.node.post("/groups", body))[0] == 200
+    assert "matches 2 tasks" in (await site.run("task", "rm", "twin", code=1)).err
+    await site.run("task", "show", "a" * 16, code=1)
+
+
+async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -> None:
+    tokens: set[str | None] = set()
+
+    async def serve(request: web.Request) -> web.Response:
+        tokens.add(request.headers.get("Authorization"))
+        tree = [{"type": "file", "path": "huge\u202e.gguf", "oid": "b" * 40, "size": 10**15}]
+        return web.json_response(tree if "/tree/" in request.path else {"sha": "a" * 40})
+
+    async def preview(*arguments: str, **environ: str) -> Ran:
+        tokens.clear()
+        return await site.run("add", "--dry-run", *arguments, code=1, stdin="", HF_TOKEN="secret", **environ)
+
+    app = web.Application()
+    app.router.add_get("/{path:.*}", serve)
+    async with TestServer(app) as server:
+        hub = f"http://127.0.0.1:{server.port}"
+        ran = await preview("hf://org/model", HF_ENDPOINT=hub)
+        assert tokens == {"Bearer secret"} and "The files need" in ran.err
+        assert "huge" in ran.out and "\u202e" not in ran.out
+        await preview(f"{hub}/folder/")
+        assert tokens == {None}
+        await site.run("settings", "set", f"hf_endpoint={hub}")
+        assert f"--hf-endpoint {hub}" in (await preview("hf://org/model")).err and tokens == {None}
+        await preview("hf://org/model", "--hf-token", "given")
+        assert tokens == {"Bearer given"}
