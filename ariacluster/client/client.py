@@ -26,7 +26,7 @@ from ariacluster.protocol.access import (
     TokenRequest,
     TokenResource,
 )
-from ariacluster.protocol.groups import LISTING_TIMEOUT_S, GroupCreate, GroupPreview, GroupResult, SyncRequest
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
 from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
@@ -199,24 +199,20 @@ class NodeClient:
 
     async def preview_group(self, request: GroupCreate) -> GroupPreview:
         """List a folder without adding it. Raises `ListingFailed`."""
-        return await self._for_listing().send("POST", routes.GROUPS_PREVIEW, request, GroupPreview)
+        return await self._patient().send("POST", routes.GROUPS_PREVIEW, request, GroupPreview)
 
     async def add_group(self, request: GroupCreate) -> GroupResult:
         """Add a group, or synchronize it if it exists. Raises `ListingFailed` and `NotEnoughSpace`."""
-        return await self._for_listing().send("POST", routes.GROUPS, request, GroupResult)
+        return await self._patient().send("POST", routes.GROUPS, request, GroupResult)
 
     async def sync_group(self, group_id: str, request: SyncRequest) -> GroupResult:
         """List the group's folder again and download its new files. Raises like `add_group`."""
-        return await self._for_listing().send("POST", fill_path(routes.GROUP_SYNC, group_id), request, GroupResult)
+        return await self._patient().send("POST", fill_path(routes.GROUP_SYNC, group_id), request, GroupResult)
 
-    def _for_action(self) -> Transport:
+    def _patient(self) -> Transport:
+        """For requests that may take minutes: listings, and actions on a task that may be a group of 100,000 files."""
         transport = copy.copy(self._transport)
-        transport.is_patient = True  # the task may be a group of 100,000 files
-        return transport
-
-    def _for_listing(self) -> Transport:
-        transport = copy.copy(self._transport)
-        transport.work_s = 2 * LISTING_TIMEOUT_S  # adding the files may take as long as listing them
+        transport.is_patient = True
         return transport
 
     # -- the cluster
@@ -347,7 +343,7 @@ class NodeClient:
 
     async def edit(self, ref: str, patch: TaskPatch) -> TaskResource:
         """Change the options of a task; omitted fields stay. Raises `InvalidTransition` if it is finished."""
-        return await self._for_action().send("PATCH", fill_path(routes.TASK, ref), patch, TaskResource)
+        return await self._patient().send("PATCH", fill_path(routes.TASK, ref), patch, TaskResource)
 
     async def bulk_action(
         self,
@@ -361,7 +357,7 @@ class NodeClient:
         """Run one of `routes.TASK_BULK_ACTIONS` on all matching tasks. `dry_run`: only count them. `node`: for `move`;
         `changes`: for `edit`."""
         body = BulkRequest(action=action, matching=matching, dry_run=dry_run, node=node, changes=changes)
-        return await self._for_action().send("POST", routes.TASKS_BULK, body, BulkResult, idempotent=False)
+        return await self._patient().send("POST", routes.TASKS_BULK, body, BulkResult, idempotent=False)
 
     async def task_details(self, ref: str) -> LiveResource:
         """Return pieces, files and servers of a running download."""
@@ -465,7 +461,7 @@ class NodeClient:
 
     async def copy(self, ref: str, node: str) -> TaskResource:
         """Copy the files of a completed task to another node, by name or id. Its `transfers` show the progress."""
-        return await self._for_action().send(
+        return await self._patient().send(
             "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )
 
@@ -480,7 +476,7 @@ class NodeClient:
     async def move(self, ref: str, node: str, *, source: str | None = None) -> TaskResource:
         """Move a task and its files, also partial ones, to another node, by name or id. Raises `Conflict` if that can't run
         it. `source`: the node that finished files leave; by default, their first location."""
-        return await self._for_action().send(
+        return await self._patient().send(
             "POST",
             fill_path(routes.TASK_MOVE, ref),
             MoveRequest(node=node, source=source),
@@ -505,7 +501,7 @@ class NodeClient:
         """Run one of `routes.TASK_ACTIONS`, or `keep`. Raises `InvalidTransition` if the state of the task doesn't allow it."""
         path = routes.TASK_ACTION.replace("{action}", action)
         return self._transport.decode(
-            await self._for_action().call("POST", fill_path(path, ref), idempotent=False), TaskResource
+            await self._patient().call("POST", fill_path(path, ref), idempotent=False), TaskResource
         )
 
     async def remove(self, ref: str, *, data: bool = False) -> str:
@@ -515,7 +511,7 @@ class NodeClient:
 
     async def _delete(self, path: str, *, query: dict[str, str] | None = None, idempotent: bool = True) -> str:
         """Return the node's message for the user."""
-        response = await self._for_action().call("DELETE", path, query=query, idempotent=idempotent)
+        response = await self._patient().call("DELETE", path, query=query, idempotent=idempotent)
         return str(self._transport.decode(response, dict[str, Any]).get("message", ""))
 
 

@@ -34,6 +34,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
 )
 from ariacluster.protocol import problems, routes
+from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 
 FIRST_RETRY_S = 0.1
 """Seconds before the first retry; doubles with each further one."""
@@ -91,8 +92,8 @@ READ_SIZE = 65_536
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """Limit of a response that is not a file. A page of the largest tasks has half of that."""
 
-MAX_EXTENSIONS = 120
-"""A patient request ends after ten minutes with the default deadline."""
+MAX_PATIENCE_S = 2 * LISTING_TIMEOUT_S
+"""Limit of a patient request: adding the files of a folder may take as long as listing them."""
 
 STREAM_TIMEOUT_S = 90.0
 """Seconds without data after which a file transfer fails. The transfer may take hours."""
@@ -139,8 +140,6 @@ class Transport:
     ) -> None:
         self.url = url
         self.deadline = deadline
-        self.work_s = 0.0
-        """Further seconds that the node may take to answer a request. They don't count for retries."""
         self.token = token
         self.is_stale = False
         self.is_patient = False
@@ -199,7 +198,7 @@ class Transport:
         while True:
             error: AriaClusterError
             try:
-                response = await self._request(method, path, query, body, headers, budget.left + self.work_s)
+                response = await self._request(method, path, query, body, headers, budget.left)
             except ConnectFailed as problem:
                 error = self._not_reached(str(problem))
                 # A node that is starting refuses connections. After a timeout, probably no machine has this address.
@@ -270,7 +269,8 @@ class Transport:
                     await asyncio.wait([watch])
 
     async def _extend_while_alive(self, timeout: asyncio.Timeout) -> None:
-        for _ in range(MAX_EXTENSIONS):
+        ends = time.monotonic() + MAX_PATIENCE_S
+        while time.monotonic() < ends:
             await asyncio.sleep(self.deadline / 2)
             with suppress(AriaClusterError, ConnectFailed, h11.RemoteProtocolError, OSError):
                 async with self._open("GET", routes.STATUS, {}, None) as response:
@@ -327,8 +327,6 @@ class Transport:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 addresses = await _resolve(host, port)
                 sock = await start_connection(addresses, happy_eyeballs_delay=ADDRESS_DELAY_S, interleave=1)
-                if self.work_s:
-                    _enable_keepalive(sock)
                 reader, writer = await asyncio.open_connection(
                     sock=sock, ssl=tls, server_hostname=host if tls else None
                 )
@@ -372,14 +370,6 @@ class Transport:
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
-
-
-def _enable_keepalive(sock: socket.socket) -> None:
-    """Notice within half a minute if the node's machine is gone, which looks like a node that is still working."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT"):
-        if hasattr(socket, name):
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), 5)
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:

@@ -188,20 +188,12 @@ async def test_unknown_host_name_is_not_reached() -> None:
             await client.status()
 
 
-async def test_listing_may_outlast_the_deadline_but_its_retries_may_not() -> None:
-    async def respond_late(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer):
-            await reader.readuntil(b"{}")
-            await asyncio.sleep(SHORT)
-            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-
-    server = await asyncio.start_server(respond_late, "127.0.0.1", 0)
-    async with NodeClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", deadline=SHORT / 2) as client:
-        async with server:
-            with pytest.raises(NotReached, match="not an Aria Cluster node"):
-                await client.sync_group("photos", SyncRequest())
-        with pytest.raises(NotReached):
-            await asyncio.wait_for(client.sync_group("photos", SyncRequest()), 30)
+async def test_listing_gives_up_on_a_stopped_node_at_the_deadline(api: ServedApi, client: NodeClient) -> None:
+    await client.status()
+    await api.stop()
+    client.deadline = SHORT
+    with pytest.raises(NotReached):
+        await asyncio.wait_for(client.sync_group("photos", SyncRequest()), 30)
 
 
 async def test_silent_node_fails_at_the_deadline() -> None:
