@@ -93,8 +93,11 @@ class GroupAdder:
         try:
             with listing_spinner(self.output):
                 return await client.preview_group(replace(request, detect=True))
-        except NotAFolder:
-            return None
+        except AriaClusterError as error:
+            # If the node can't tell now, the download itself will say that it has got the index of a folder.
+            if isinstance(error, NotAFolder) or error.status >= 500:
+                return None
+            raise
 
     def _offer(self, link: str, preview: GroupPreview) -> None:
         """Raise `InvalidInput` unless the user wants the folder."""

@@ -97,7 +97,7 @@ async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
     result = json.loads((await site.run("group", "sync", "notes", "--replace", "--wait", "-o", "json")).out)
     assert content(site.node.downloads / "notes") == {"edited": "11", "added": "3", "deleted": "2"}
     assert (result["task"]["status"], result["changes"]["new"]["paths"]) == ("completed", ["added"])
-    assert "Nothing new, 2 unchanged." in (await site.run("add", "-r", link)).out
+    assert "\n1 gone (1 B), 2 unchanged." in (await site.run("add", "-r", link)).out
 
 
 async def test_link_to_a_folder_is_offered(site: Site) -> None:
@@ -142,7 +142,7 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
 
     async def serve(request: web.Request) -> web.Response:
         tokens.add(request.headers.get("Authorization"))
-        tree = [{"type": "file", "path": "huge\u202e.gguf", "oid": "b" * 40, "size": 10**15}]
+        tree = [{"type": "file", "path": "huge" + "\u0301" * 9, "oid": "b" * 40, "size": 2**44}]
         return web.json_response(tree if "/tree/" in request.path else {"sha": "a" * 40})
 
     async def preview(*arguments: str, **environ: str) -> Ran:
@@ -155,7 +155,7 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
         hub = f"http://127.0.0.1:{server.port}"
         ran = await preview("hf://org/model", HF_ENDPOINT=hub)
         assert tokens == {"Bearer secret"} and "The files need" in ran.err
-        assert "huge" in ran.out and "\u202e" not in ran.out
+        assert "huge" in ran.out and "\u0301" * 5 not in ran.out
         await preview(f"{hub}/folder/")
         assert tokens == {None}
         await site.run("settings", "set", f"hf_endpoint={hub}")
