@@ -1,6 +1,7 @@
 """The kinds of checksums. A checksum is written as `KIND=DIGEST`, as in aria2."""
 
 import hashlib
+from typing import cast
 
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """Hash types that every aria2 build supports, with their length in hex digits."""
@@ -20,5 +21,6 @@ def for_aria2(checksum: str | None) -> str | None:
 def start_hash(checksum: str, size: int) -> "tuple[hashlib._Hash, str]":
     """Return a hash for the content of a file of `size` bytes, and the hex digest that it must end up with."""
     kind, _, digest = checksum.partition("=")
-    algorithm, header = ("sha1", b"blob %d\0" % size) if kind == GIT_BLOB else (kind.replace("-", ""), b"")
-    return hashlib.new(algorithm, header), digest
+    if kind == GIT_BLOB:
+        return hashlib.sha1(b"blob %d\0" % size, usedforsecurity=False), digest
+    return cast("hashlib._Hash", hashlib.new(kind.replace("-", ""))), digest
