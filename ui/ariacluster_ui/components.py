@@ -60,7 +60,8 @@ class NodeTasks(VueComponent, script="nodes/node_page_tasks"):
 class AddDownloads(VueComponent, script="add_dialog/form"):
     """The dialog for new downloads. It is on every page and opens when the user pastes or drops links or files.
 
-    Emits `check` with the text while it is typed, and `submit`. Receives `open_add_dialog`, `links_checked` and `add_result`.
+    Emits `check` with the text while it is typed, `preview` for a folder, and `submit`.
+    Receives `open_add_dialog`, `links_checked`, `folder_listed` and `add_result`.
     """
 
 
@@ -80,7 +81,7 @@ class FileList(VueComponent, script="files/files_page"):
 class TaskDetail(VueComponent, script="task_page/task_page"):
     """The page of one download. Emits `ready`, `action`, `choose` for the files of a torrent, and `start` with `files`.
     Receives `task`, `task_live`, `task_history` and `task_removed`.
-    `icons`: by action."""
+    `icons`: by action. For a group, it contains the `TaskList` of its files."""
 
 
 # -- other pages

@@ -51,7 +51,8 @@ class TestActions:
     def test_bulk_actions_are_those_of_the_api(self) -> None:
         assert {name for name, action in ACTIONS.items() if action.bulk} == set(TASK_BULK_ACTIONS)
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
-        assert by_status == ACTIONS.keys() - {"keep", "trust", "cancel_copies", "resume_seeding", "stop_seeding"}
+        others = {"keep", "trust", "cancel_copies", "resume_seeding", "stop_seeding", "sync", "add_folder"}
+        assert by_status == ACTIONS.keys() - others
 
     def test_seeding_adds_its_actions(self) -> None:
         active, paused = (allowed_actions(task(1, status="completed", seeding=one)) for one in ("active", "paused"))

@@ -58,7 +58,9 @@ class OneTask(NamedTuple):
 
     async def confirmation(self, store: Store, action: str) -> Confirmation:
         key, text, places = f"task.ask.{action}", "text", self.task.locations or self.task.damaged
-        if action in ("remove", "cancel") and (self.task.result or places):
+        if self.task.group and not places:
+            text = "text_group"
+        elif action in ("remove", "cancel") and (self.task.result or places):
             text = "text_done"
         elif action == "delete" and not any(place.online for place in places):
             text = "text_offline"

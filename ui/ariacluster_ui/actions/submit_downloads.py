@@ -1,5 +1,7 @@
-"""The dialog for new downloads: check the text while the user types, submit it, and report what was rejected."""
+"""The dialog for new downloads: check the text as it is typed, preview a folder, submit it, and report what was rejected."""
 
+import asyncio
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -9,12 +11,14 @@ from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.task import DEFAULT_PRIORITY
+from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
 from ariacluster_ui.uploads import Uploads, to_base64
@@ -29,8 +33,13 @@ class AddDialog:
     def __init__(self, layout: Layout, uploads: Uploads) -> None:
         self._layout = layout
         self._uploads = uploads
+        self._listing: asyncio.Task[Any] | None = None
+        self._choices: list[Choice] = []
+        """The rows of the latest preview."""
+        layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
         dialog.on("check", self._check)
+        dialog.on("preview", self._preview)
         dialog.on("submit", self._submit)
         layout.on_add = lambda: layout.send({"type": "open_add_dialog"})
 
@@ -38,11 +47,32 @@ class AddDialog:
         text = str(event.args.get("text", ""))[:MAX_TEXT]
         self._layout.send({"type": "links_checked", "request": event.args.get("request"), **check_text(text)})
 
+    def _stop_listing(self) -> None:
+        if self._listing is not None:
+            self._listing.cancel()
+
+    async def _preview(self, event: Any) -> None:
+        """List the event's `folder`, if it has one, instead of the previous one."""
+        self._stop_listing()
+        if not event.args.get("folder"):
+            return
+        self._listing, client = asyncio.current_task(), self._layout.store.client
+        reply = {"type": "folder_listed", "request": event.args.get("request")}
+        try:
+            preview = await client.preview_group(parse_group(event.args))
+            if preview.group and (known := (await client.task(preview.group)).group):
+                reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
+        except AriaClusterError as error:
+            self._layout.send(reply | _error_fields(error))
+        else:
+            self._choices = choices_of(preview)
+            self._layout.send(reply | {"preview": preview_row(preview), "files": self._choices})
+
     async def _submit(self, event: Any) -> None:
         try:
             await self._add(event.args)
         except AriaClusterError as error:
-            self._layout.send({"type": "add_result", "error": translate(error.message), "field": error.field})
+            self._layout.send({"type": "add_result", **_error_fields(error)})
 
     async def _add(self, form: dict[str, Any]) -> None:
         text, tokens = str(form.get("text", "")), [str(token) for token in form.get("files", [])]
@@ -50,6 +80,9 @@ class AddDialog:
             raise InvalidInput("add.too_long", field="text")
         if not text.strip() and not tokens:
             raise InvalidInput("add.nothing", field="text")
+        if form.get("folder") or form.get("values", {}).get("name"):
+            await self._add_group(form)
+            return
         options = parse_options(form.get("values", {}), force=bool(form.get("force")))
         client, key = self._layout.store.client, str(form.get("key", "")) or None
         added: list[str] = []
@@ -84,6 +117,26 @@ class AddDialog:
         if pause and added and not rejected:
             ui.navigate.to(f"/tasks/{added[0]}" if len(added) == 1 else "/tasks")
 
+    async def _add_group(self, form: dict[str, Any]) -> None:
+        client, request = self._layout.store.client, parse_group(form)
+        if folder := form.get("folder"):
+            wanted = set(folder.get("wanted", []))
+            include, exclude = narrow_patterns(self._choices, wanted, request.include, request.exclude)
+            request = msgspec.structs.replace(request, include=include, exclude=exclude)
+        result = await client.add_group(request)
+        if failed := form.get("failed_task"):
+            with suppress(AriaClusterError):  # the group is added all the same
+                await client.bulk_action("remove", TaskFilter(ids=[str(failed)], state=["failed"]))
+            ui.navigate.to(f"/tasks/{result.task.id}")
+        changes = result.changes
+        count = changes.new.count + changes.retried.count + (changes.changed.count if request.replace else 0)
+        self._layout.send({"type": "add_result", "rejected": []})
+        self._layout.toast(
+            t("folder.added" if count else "folder.nothing_new", name=result.task.name, n=count),
+            tone="ok",
+            undo=(lambda: client.remove(result.task.id)) if result.created else None,
+        )
+
     def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
         rows = rejected_rows(rejected)
         unlisted = max(0, len(rejected) - len(rows))
@@ -99,6 +152,34 @@ class AddDialog:
         self._layout.toast(t("add.done", n=len(added)), tone="ok", undo=undo if can_undo else None)
 
 
+def _error_fields(error: AriaClusterError) -> dict[str, Any]:
+    return {"error": translate(error.message), "field": error.field, "code": error.code}
+
+
+def _lines(text: object) -> list[str]:
+    return [line.strip() for line in str(text).split("\n") if line.strip()]
+
+
+def parse_group(form: dict[str, Any]) -> GroupCreate:
+    """Return the request for the form's `folder`, or else for its links. Raises like `parse_options`."""
+    values = form.get("values", {})
+    name, defaults = str(values.get("name", "")).strip() or None, parse_options(values, force=bool(form.get("force")))
+    if not (folder := form.get("folder")):
+        return GroupCreate(text=str(form.get("text", "")), name=name, defaults=defaults)
+    if token := str(folder.get("token", "")).strip():
+        defaults = msgspec.structs.replace(defaults, headers=[*defaults.headers, f"Authorization: Bearer {token}"])
+    return GroupCreate(
+        url=str(folder.get("url", "")),
+        name=name,
+        include=_lines(folder.get("include", "")),
+        exclude=_lines(folder.get("exclude", "")),
+        defaults=defaults,
+        replace=bool(folder.get("replace")),
+        listing=str(folder.get("listing") or ""),
+        detect=bool(folder.get("detect")),
+    )
+
+
 def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
     """Return the options for all new downloads. `InvalidInput` names the field that is wrong."""
     hosts = str(values.get("trusted_hosts", "")).replace(",", " ").split()
@@ -110,7 +191,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "priority": str(values.get("priority", "")) or DEFAULT_PRIORITY,
         "tags": parse_tags(str(values.get("tags", "")), "tags"),
         "prefer_tags": parse_tags(str(values.get("prefer_tags", "")), "prefer_tags"),
-        "headers": [line.strip() for line in str(values.get("headers", "")).split("\n") if line.strip()],
+        "headers": _lines(values.get("headers", "")),
         "checksum": str(values.get("checksum", "")).strip() or None,
         "not_before": values.get("not_before") or None,
         "paused": bool(values.get("paused")),

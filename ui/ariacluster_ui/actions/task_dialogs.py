@@ -1,4 +1,4 @@
-"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery."""
+"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery, sync."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -6,11 +6,12 @@ from typing import Any
 import msgspec
 import segno
 
-from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.domain.url_parser import split
+from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
@@ -25,9 +26,10 @@ from ariacluster_ui.dialog import (
     select_field,
     text_field,
 )
-from ariacluster_ui.i18n import t
+from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
+from ariacluster_ui.presenters.groups import change_rows
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings
 
@@ -56,19 +58,60 @@ class TaskDialogs(TaskActions):
             "edit_delivery": self.edit_delivery,
             "share": self.share,
             "copy": self.copy,
+            "add_folder": self.add_folder,
         }
         dialog = dialogs.get(action)
         if dialog is not None:
             dialog(task)
+        elif action == "sync":
+            await self.sync(task)
         else:
             await self.run(action, OneTask(task))
+
+    def add_folder(self, task: TaskResource) -> None:
+        """Open the dialog for new downloads with the link of a task that has turned out to be a folder."""
+        values = {name: getattr(task, name) or "" for name in ("dir", "priority", "node", "deliver_to", "copies")}
+        folder = {"url": task.url, "task": task.id, "values": values | {"tags": format_tags(task.tags)}}
+        self._layout.send({"type": "open_add_dialog", "folder": folder})
+
+    async def sync(self, task: TaskResource) -> None:
+        """Download the new files of a group, say what has changed, and offer to replace the changed files."""
+        client, heading = self._layout.store.client, t("folder.sync", name=task.name)
+
+        async def replace(_: object) -> None:
+            replacing = client.sync_group(task.id, SyncRequest(replace=True))
+            await self._finish(replacing, t("folder.replacing", name=task.name))
+
+        waiting = open_dialog(heading, t("folder.listing"))
+        try:
+            changes = (await client.sync_group(task.id, SyncRequest())).changes
+        except AriaClusterError as error:
+            with self._layout.client.content:
+                open_dialog(heading, warnings=[translate(error.message)])
+            return
+        finally:
+            if not waiting.is_deleted:
+                waiting.delete()
+        count, changed = changes.new.count + changes.retried.count, changes.changed.count
+        with self._layout.client.content:  # the user may have left the page
+            open_dialog(
+                heading,
+                t("folder.added" if count else "folder.nothing_new", name=task.name, n=count),
+                fields=[{"name": "changes", "type": "changes", "rows": change_rows(changes)}],
+                action=t("folder.replace", n=changed) if changed else "",
+                submit=replace if changed else None,
+                cancel=t("folder.keep"),
+                danger=bool(changed),
+            )
+        await self.on_change()
 
     def move(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
             moving = self._layout.store.client.move(task.id, str(values.get("node")), source=values.get("from"))
             await self._finish(moving, t("task.done.move", name=task.name))
 
-        text = t("task.move.text_completed" if task.status == "completed" else "task.move.text", node=task.worker_name)
+        holder = task.locations[0].node.name if task.locations else task.worker_name
+        text = t("task.move.text_completed" if task.status == "completed" else "task.move.text", node=holder)
         fields = []
         if len(task.locations) > 1:
             sources = [(place.node.id, place.node.name, place.path) for place in task.locations]
@@ -167,6 +210,8 @@ class TaskDialogs(TaskActions):
             text_field("max_attempts", t("task.edit.attempts"), str(task.max_attempts)),
             *(_limit_field(name, task.options) for name in (LIMITS if is_torrent else [DOWNLOAD_LIMIT])),
         ]
+        if task.group or task.parent:  # the folder has to stay whole
+            fields = [field for field in fields if field["name"] != "dir"]
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
 
     def edit_delivery(self, task: TaskResource) -> None:
@@ -183,6 +228,8 @@ class TaskDialogs(TaskActions):
         nodes = {node: name for node, name in sorted(names.items(), key=lambda one: one[1]) if name != target}
         everywhere = {"all": t("task.delivery.all")}
         targets = nodes | {target: names.get(target, target), "": t("task.delivery.none")} | everywhere
+        if task.group:
+            del targets[""]  # some node has to get the whole folder
         numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere
         fields = [
             select_field("deliver_to", t("task.deliver_to"), target, targets),

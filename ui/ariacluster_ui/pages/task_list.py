@@ -35,7 +35,7 @@ REFRESH_S = 2.0
 
 PREVIEW_TIMEOUT_S = 1.0
 
-PROGRESS_FIELDS = {"id", "done", "speed", "percent", "connections"}
+PROGRESS_FIELDS = {"id", "done", "speed", "percent", "connections", "group"}
 """Changes to these can wait for the next push, so that the browser draws less often."""
 
 LIVE_SORTS = ("speed", "progress")
@@ -55,12 +55,12 @@ DOWNLOADS = ListKind("nav.tasks", partial(TaskList, allowed=ALLOWED_ACTIONS), li
 FILES = ListKind("nav.files", partial(FileList, allowed=FILE_ACTIONS), file_query, file_row)
 
 
-def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
-    actions = ListActions(layout)
-    return {
-        "/tasks": lambda: TasksPage(layout, actions, DOWNLOADS),
-        "/files": lambda: TasksPage(layout, actions, FILES),
-    }
+def list_routes(layout: Layout, actions: ListActions) -> dict[str, Callable[..., Any]]:
+    def build(kind: ListKind) -> None:
+        layout.start_page(t(kind.title))
+        layout.tab.page_message = TasksPage(layout, actions, kind).changes
+
+    return {"/tasks": lambda: build(DOWNLOADS), "/files": lambda: build(FILES)}
 
 
 async def add_preview(layout: Layout, prefix: str) -> None:
@@ -89,13 +89,14 @@ def _preview_row(task: TaskResource, prefix: str) -> str:
 
 
 class TasksPage:
-    """The list in one tab."""
+    """The list in one tab. With the id of a `group`, it lists the files of that group."""
 
-    def __init__(self, layout: Layout, actions: ListActions, kind: ListKind) -> None:
+    def __init__(self, layout: Layout, actions: ListActions, kind: ListKind, group: str = "") -> None:
         self._kind = kind
+        self._group = group
         self._layout = layout
         self._actions = actions
-        self._query = kind.query({})
+        self._query = kind.query({}) | {"group": group}
         self._view_number = 0
         """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
         self._request_count = 0
@@ -107,7 +108,6 @@ class TasksPage:
         self._sent_page: dict[str, Any] = {}
         self._revision: int | None = None
         actions.on_change = self._refresh
-        layout.start_page(t(kind.title))
         self._list = kind.component(
             actions={name: action._asdict() for name, action in ACTIONS.items()},
             icons=STATUS_ICONS,
@@ -123,7 +123,7 @@ class TasksPage:
         view = dict(event.args)
         number = view.get("number")
         self._view_number = number if isinstance(number, int) else 0
-        self._query = self._kind.query(view)
+        self._query = self._kind.query(view) | {"group": self._group}
         await self._refresh()
 
     async def _refresh_if_changed(self) -> None:
@@ -154,8 +154,7 @@ class TasksPage:
         self._tasks.replace(tasks[: self._query["limit"]])
         rows = self._rows()
         self._send_page(number, rows, max(0, page.total - hidden))
-        await self._layout.watch_tasks(rows)
-        self._layout.tab.page_message = self._changes
+        await self._layout.watch_tasks(filter(None, [*rows, self._group]))
 
     def _send_page(self, number: int, rows: dict[str, dict[str, Any]], total: int) -> None:
         """Send a new view as a whole; of a view that the browser has, only what has changed."""
@@ -166,7 +165,7 @@ class TasksPage:
             self._layout.send({"type": "tasks_page", "new_view": new_view, "rows": changes, **page})
             self._sent_rows, self._sent_view, self._sent_page = rows, number, page
 
-    def _changes(self) -> str | None:
+    def changes(self) -> str | None:
         """Called once per second: return the changes of the rows on the page."""
         if self._list.is_deleted:
             return None

@@ -1,4 +1,4 @@
-"""`/tasks/{id}`: progress, pieces, files, links, failures and history of one download."""
+"""`/tasks/{id}`: progress, pieces, files, links, failures and history of one download; the files of a group."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -9,11 +9,13 @@ from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.protocol.resources import LiveResource, TaskResource
+from ariacluster_ui.actions.selected_tasks import ListActions
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
 from ariacluster_ui.dialog import files_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.pages.task_list import DOWNLOADS, TasksPage, list_routes
 from ariacluster_ui.presenters.activity import event_row
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import MAX_FILES, detail_row, file_list_warnings, live_row
@@ -26,17 +28,21 @@ MAX_HISTORY = 100
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
-    def page(ref: str) -> None:
-        TaskPage(layout, ref)
+    """Include the lists, because they share the tab's pending removals with the list on a group's page."""
+    actions = ListActions(layout)
 
-    return {"/tasks/{ref}": page}
+    def page(ref: str) -> None:
+        TaskPage(layout, ref, actions)
+
+    return list_routes(layout, actions) | {"/tasks/{ref}": page}
 
 
 class TaskPage:
     """The page of one download in one tab."""
 
-    def __init__(self, layout: Layout, ref: str) -> None:
+    def __init__(self, layout: Layout, ref: str, file_actions: ListActions) -> None:
         self._layout = layout
+        self._file_actions = file_actions
         self._ref = ref
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
@@ -80,7 +86,22 @@ class TaskPage:
         self._header.props["title"] = task.name
         await self._layout.watch_tasks([task.id])
         self._layout.tab.page_message = self._changes
+        if task.parent:
+            self._header.props.update(back=f"/tasks/{task.parent.id}", backText=task.parent.name)
+        if task.group:
+            self._list_files(task)
         await self._refresh()
+
+    def _list_files(self, group: TaskResource) -> None:
+        with self._detail:
+            files = TasksPage(self._layout, self._file_actions, DOWNLOADS, group.id)
+
+        def changes() -> str | None:
+            if self._changes():  # a push has room for only one message of the page
+                self._send_task()
+            return files.changes()
+
+        self._layout.tab.page_message = changes
 
     async def _read(self) -> TaskResource:
         task = await self._layout.store.client.task(self._ref)
@@ -137,7 +158,7 @@ class TaskPage:
     async def _send_details(self, task: TaskResource) -> None:
         runs = task.status == "downloading" or task.seeding == "active"
         version = (task.status, task.seeding, task.dir, task.options, task.file_choice)
-        if not runs and version == self._details_version:
+        if task.group or (not runs and version == self._details_version):
             return
         live = self._live = await self._layout.store.client.task_details(task.id)
         if version != self._details_version:

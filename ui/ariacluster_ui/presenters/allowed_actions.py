@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import BulkResult, TaskResource
+from ariacluster.protocol.resources import BulkResult, GroupResource, TaskResource
 from ariacluster_ui.i18n import translate
 
 
@@ -39,6 +39,8 @@ ACTIONS: dict[str, Action] = {
     "edit": Action("pencil", form=True),
     "edit_delivery": Action("pencil", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
+    "sync": Action("refresh-cw", form=True, bulk=False),
+    "add_folder": Action("folder", form=True, bulk=False),
     "keep": Action("check", bulk=False),
     "trust": Action("log-in", form=True, bulk=False),
     "cancel": Action("ban", final=True),
@@ -66,7 +68,13 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
 
 def allowed_actions(task: TaskResource) -> list[str]:
     """Return the actions that the status of a task and its copies allow."""
+    if task.group:
+        return _group_actions(task, task.group)
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
+    if task.is_folder_link:
+        actions.insert(0, "add_folder")
+    if task.parent:  # its group decides where it is kept
+        actions = [action for action in actions if action != "edit_delivery" and not (action == "move" and task.result)]
     if task.status == "completed" and task.can_cancel_copies:
         actions.insert(0, "cancel_copies")
     if task.seeding:
@@ -78,6 +86,26 @@ def allowed_actions(task: TaskResource) -> list[str]:
     if task.result and not task.locations:
         actions = [action for action in actions if action not in ("share", "copy", "move", "edit_delivery")]
     return ["retry", *actions] if task.can_retry_copies else actions
+
+
+def _group_actions(task: TaskResource, group: GroupResource) -> list[str]:
+    """Return the actions that some of the files allow, and those for the whole folder once a node has it."""
+    of_files = {action for state, count in group.states.items() if count for action in ALLOWED_ACTIONS.get(state, ())}
+    applies = {
+        "pause": "pause" in of_files,
+        "resume": "resume" in of_files,
+        "retry": "retry" in of_files or task.can_retry_copies,
+        "cancel_copies": task.status == "completed" and task.can_cancel_copies,
+        "sync": bool(task.urls),
+        "edit": "edit" in of_files,
+        **dict.fromkeys(("share", "copy", "move"), task.status == "completed" and bool(task.locations)),
+        "verify": "verify" in of_files,
+        "edit_delivery": True,
+        "cancel": "cancel" in of_files,
+        "remove": True,
+        "delete": "delete" in of_files,
+    }
+    return [action for action in applies if applies[action]]
 
 
 def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
@@ -93,7 +121,12 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
     if not states:
         return None
     return TaskFilter(
-        state=states, node=view["node"] or None, tag=list(view["tags"]), q=str(view["q"]), **view.get("files", {})
+        state=states,
+        node=view["node"] or None,
+        tag=list(view["tags"]),
+        q=str(view["q"]),
+        group=view.get("group", ""),
+        **view.get("files", {}),
     )
 
 

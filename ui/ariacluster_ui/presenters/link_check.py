@@ -4,6 +4,7 @@ from bisect import bisect_right
 from collections.abc import Mapping
 from typing import Any
 
+from ariacluster.domain import folder_links, hub_links
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_validation import validate_links
 from ariacluster.protocol import input_file
@@ -20,7 +21,10 @@ MAX_TEXT = 400_000
 
 
 def check_text(text: str) -> dict[str, Any]:
-    """Return the number of `links`, `magnets` and `invalid` lines, and the first invalid lines with the reason."""
+    """Return the number of `links`, `magnets` and `invalid` lines, and the first invalid lines with the reason.
+
+    `only_link`: set if the text is a single link that the user could add as a folder.
+    """
     try:
         entries, errors = input_file.read(text, MAX_BATCH)
     except InvalidInput as error:
@@ -28,19 +32,29 @@ def check_text(text: str) -> dict[str, Any]:
     lines = text.split("\n")
     invalid = {error.line: translate(error.message) for error in errors}
     links = magnets = 0
+    only_link = None
     for entry in entries:
+        link = entry.urls[0]
+        is_alone, is_folder = len(entries) == 1 and text.strip() == link, folder_links.is_folder(link)
+        if is_folder and not is_alone:
+            invalid[entry.line] = t("folder.not_alone")
+            continue
         try:
-            validate_links(entry.urls, None)
+            address, source = folder_links.resolve(link, "") if is_folder else (link, "")
+            validate_links([address, *entry.urls[1:]], None)
         except InvalidInput as error:
             invalid.setdefault(entry.line, translate(error.message))
             continue
-        if entry.urls[0].startswith("magnet:"):
+        if link.startswith("magnet:"):
             magnets += 1
-        else:
-            links += 1
+            continue
+        links += 1
+        if is_alone:
+            kinds = {"is_folder": is_folder, "may_be_folder": folder_links.may_be_folder(link)}
+            only_link = {"url": link, "is_model": source == hub_links.SOURCE, **kinds}
     first = sorted(invalid.items())[:MAX_LISTED]
     listed = [{"line": line, "text": lines[line - 1].strip()[:200], "reason": reason} for line, reason in first]
-    return {"links": links, "magnets": magnets, "invalid": len(invalid), "lines": listed}
+    return {"links": links, "magnets": magnets, "invalid": len(invalid), "lines": listed, "only_link": only_link}
 
 
 def rejected_text(text: str, rejected: Mapping[int, BatchItem]) -> str:

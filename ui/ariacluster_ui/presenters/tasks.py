@@ -64,14 +64,14 @@ CELL_LEVELS = 9
 def short_row(task: TaskResource) -> dict[str, Any]:
     """The progress of a task that is delivering is that of its transfers, without the blocked ones."""
     done, speed, percent = task.completed_bytes, task.download_speed, task.progress
-    if task.status == "delivering":
+    if task.status == "delivering" and not task.group:
         moving = [transfer for transfer in task.transfers if not transfer.reason]
         percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
         done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
     return {
         "id": task.id,
         "name": task.name,
-        "node": task.worker_id,
+        "node": task.locations[0].node.id if task.group and task.locations else task.worker_id,
         "done": done,
         "total": task.total_bytes,
         "speed": speed,
@@ -101,6 +101,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "actions": allowed_actions(task),
         "updated": round(task.updated_at.timestamp()),
         "file_count": task.result.file_count if task.result else 0,
+        "group": _group_row(task),
     }
 
 
@@ -133,9 +134,12 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "limits": [[name, limit_text(name, task.options)] for name in LIMITS if name in task.options],
         "checksum": task.checksum,
         "info_hash": task.info_hash,
-        "dir": task.dir,
+        "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
+        "has_history": not task.parent,
+        "source": task.group and {name: getattr(task.group, name) for name in ("revision", "include", "exclude")},
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
+        "group": _group_row(task),
         "failures": [
             {
                 "attempt": failure.attempt,
@@ -219,7 +223,9 @@ def piece_cells(pieces: str, count: int) -> str:
 
 
 def kind_of(task: TaskResource) -> str:
-    """Return `torrent`, `metalink`, `magnet`, or the scheme of the first link."""
+    """Return `group`, `torrent`, `metalink`, `magnet`, or the scheme of the first link."""
+    if task.group:
+        return "group"
     return task.document or (task.url.partition(":")[0] if task.url else "")
 
 
@@ -251,8 +257,18 @@ def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def _group_row(task: TaskResource) -> dict[str, Any] | None:
+    if (group := task.group) is None:
+        return None
+    return {"count": group.file_count, "states": group.states, "unsized": group.unsized_count}
+
+
 def _advice(task: TaskResource) -> dict[str, Any] | None:
     """Return what may repair a failed download: the code of a sentence, and actions with the most likely one first."""
+    if task.is_folder_link:
+        return {"text": "task.advice.folder", "actions": ["add_folder", "keep"]}
+    if task.group and "retry" not in allowed_actions(task):
+        return None
     if task.login_host:
         return {"text": "task.advice.trust", "actions": ["trust"]}
     if task.can_keep:

@@ -1,9 +1,10 @@
 // The dialog for new downloads. Links are checked while the user types; torrent and Metalink files are uploaded at once.
 // It opens when the user pastes or drops links or files anywhere on a page.
 import { Icon, format, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
-import { FileChoice } from "ariacluster/controls/torrent_file_picker.js";
+import { FolderPreview } from "ariacluster/add_dialog/folder.js";
+import { FileChoice } from "ariacluster/controls/file_picker.js";
 
-const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp):\/\/|magnet:[?%])/i;
+const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp|hf|s3):\/\/|magnet:[?%])/i;
 const LIST_FILE = /\.(txt|list)$/i;
 const DOCUMENT_FILE = /\.(torrent|metalink|meta4)$/i;
 const MAX_FILES = 20;
@@ -12,6 +13,7 @@ const MAX_DRAFT = 100000;
 const CHECK_DELAY_MS = 200;
 const DRAFT_KEY = "ac-add"; // in localStorage
 const DEFAULTS = {
+  name: "",
   node: "",
   deliver_to: "",
   copies: "",
@@ -26,8 +28,9 @@ const DEFAULTS = {
   paused: false,
   choose_files: false,
 };
-const ALWAYS_VISIBLE = [null, undefined, "text", "node", "priority", "paused"]; // fields outside "More options"
+const ALWAYS_VISIBLE = [null, undefined, "text", "name", "include", "node", "priority", "paused"]; // fields outside "More options"
 const PRIORITIES = ["low", "normal", "high", "urgent"];
+const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" }; // by the status of the preview
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
 
 const isField = (element) => element?.closest?.("input, textarea, select, [contenteditable]");
@@ -41,10 +44,20 @@ const joinLines = (...texts) =>
     .filter(Boolean)
     .join("\n");
 
+// A group always has a target, so these are not hidden under "More options" for it.
+const DeliveryFields = {
+  props: { values: Object, field: String, nodes: Array },
+  computed: { here: ({ nodes }) => nodes.find((node) => node.id === state.summary.node?.id) },
+  methods: { t },
+  template: `
+<div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option v-if="here" value="here">{{ t('add.deliver_to.here', {node: here.name}) }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
+  <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option></select><small>{{ t('add.copies.help') }}</small></label></div>`,
+};
+
 export default {
-  components: { FileChoice, Icon },
+  components: { DeliveryFields, FileChoice, FolderPreview, Icon },
   props: { limits: Array },
-  emits: ["check", "submit"],
+  emits: ["check", "preview", "submit"],
   data: () => ({
     shown: false,
     dragging: false,
@@ -52,6 +65,10 @@ export default {
     files: [],
     values: { ...DEFAULTS },
     check: null,
+    declared: null, // {url, isFolder}, if the user or the server has said what a link is; `task` has failed with it
+    folderStatus: "",
+    entered: false, // any web page can open `/?add=LINK`, which must not make the node request that link
+    lacksSpace: false,
     request: 0,
     busy: false,
     error: "",
@@ -65,10 +82,8 @@ export default {
   }),
   created() {
     const subscriptions = [
-      onMessage("open_add_dialog", () => this.open()),
-      onMessage("links_checked", (message) => {
-        if (message.request === this.request) this.check = message;
-      }),
+      onMessage("open_add_dialog", ({ folder }) => (folder ? this.openFolder(folder) : this.open())),
+      onMessage("links_checked", this.showCheck),
       onMessage("add_result", this.showResult),
     ];
     this.unsubscribe = () => subscriptions.forEach((stop) => stop());
@@ -89,7 +104,6 @@ export default {
     for (const name of DRAG_EVENTS) removeEventListener(name, this.onDrag);
   },
   computed: {
-    here: ({ nodes }) => nodes.find((node) => node.id === state.summary.node?.id),
     nodes() {
       const workers = Object.values(state.nodes).filter((node) => !node.witness);
       return workers.sort((a, b) => a.name.localeCompare(b.name));
@@ -100,11 +114,31 @@ export default {
     count() {
       return (this.check ? this.check.links + this.check.magnets : 0) + this.uploads.length;
     },
+    link: ({ check, files }) => (files.length ? null : check?.only_link),
+    declaration: ({ declared, link }) => (declared?.url === link?.url ? declared : null),
+    isFolder: {
+      get() {
+        return !!this.link && (this.declaration?.isFolder ?? this.link.may_be_folder);
+      },
+      set(isFolder) {
+        this.declared = { url: this.link.url, isFolder };
+      },
+    },
+    offersName() {
+      return !this.files.length && this.count > 0;
+    },
+    isGroup: ({ isFolder, offersName, values }) => isFolder || (offersName && !!values.name.trim()),
+    canSubmit() {
+      if (this.isFolder) return !["listing", "empty"].includes(this.folderStatus);
+      return (this.text.trim() || this.count) && !this.uploads.some((file) => file.files.length && !file.wanted.length);
+    },
     submitLabel() {
+      if (this.isFolder) return t(FOLDER_LABELS[this.folderStatus] || "folder.add");
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
     },
     // Any link may lead to a torrent, so "More options" always has the choice.
     offersFileChoice() {
+      if (this.isGroup) return false;
       return /magnet:|torrent/i.test(this.text) || this.moreOptions || this.values.choose_files;
     },
     hasDuplicates() {
@@ -141,7 +175,16 @@ export default {
       if (text) this.text = joinLines(this.text, text);
       if (this.text && !this.check) this.checkText();
     },
+    async openFolder({ url: link, task, values }) {
+      await this.open();
+      this.reset();
+      this.text = link;
+      this.declared = { url: link, isFolder: true, task };
+      Object.assign(this.values, values);
+      this.checkText();
+    },
     close() {
+      this.pendingSubmit = null;
       this.shown = false;
       this.clearResult();
       this.previousFocus?.focus?.();
@@ -151,6 +194,14 @@ export default {
     },
     checkText() {
       if (this.shown) this.$emit("check", { request: this.request, text: this.text });
+    },
+    async showCheck(message) {
+      if (message.request !== this.request) return;
+      this.check = message;
+      await this.$nextTick();
+      const pending = this.pendingSubmit;
+      this.pendingSubmit = null;
+      if (pending?.request === this.request) this.submit(pending.force);
     },
     // -- the draft survives a reload, except for headers, which may contain passwords
     saveDraft() {
@@ -179,6 +230,7 @@ export default {
       this.text = "";
       this.files = [];
       this.check = null;
+      this.declared = null;
       this.values = { ...DEFAULTS };
       this.key = newKey();
       this.saveDraft();
@@ -191,6 +243,7 @@ export default {
       else if (!this.shown && !isField(event.target) && !document.querySelector("dialog[open]") && LINK.test(text))
         this.open(text);
       else return;
+      this.entered = true;
       event.preventDefault();
     },
     onDrag(event) {
@@ -201,6 +254,7 @@ export default {
       event.preventDefault();
       this.dragging = event.type === "dragleave" ? !!event.relatedTarget : event.type !== "drop";
       if (event.type !== "drop") return;
+      this.entered = true;
       const files = [...event.dataTransfer.files];
       const text = event.dataTransfer.getData("text/uri-list") || event.dataTransfer.getData("text/plain");
       if (files.length) this.open().then(() => this.addFiles(files));
@@ -243,15 +297,25 @@ export default {
     // -- submit and result
     submit(force = false) {
       if (this.busy) return;
+      if (this.text && this.check?.request !== this.request) {
+        // Only the check tells whether the link may be a folder.
+        this.pendingSubmit = { request: this.request, force };
+        this.checkText();
+      } else if (this.isFolder && this.folderStatus === "unlisted") this.$refs.folder.list();
+      else if (!this.isFolder || this.canSubmit) this.send(force);
+    },
+    send(force) {
       this.busy = true;
       this.clearResult();
-      const values = { ...this.values };
+      const values = { ...this.values, [this.isGroup ? "checksum" : "name"]: "" }; // that field is hidden
       if (values.not_before) values.not_before = new Date(values.not_before).toISOString();
       if (force) this.key = newKey();
       this.$emit("submit", {
         text: this.text,
         files: this.uploads.map((file) => file.token),
         selections: Object.fromEntries(this.uploads.filter(isPartial).map((file) => [file.token, file.wanted])),
+        folder: this.$refs.folder?.request(),
+        failed_task: this.declaration?.task,
         values,
         force,
         key: this.key,
@@ -260,6 +324,7 @@ export default {
     clearResult() {
       this.error = "";
       this.field = null;
+      this.lacksSpace = false;
       this.rejected = [];
     },
     showResult(message) {
@@ -267,6 +332,7 @@ export default {
       if (message.error) {
         this.error = message.error;
         this.field = message.field;
+        this.lacksSpace = message.code === "not_enough_space";
         this.key = newKey();
         this.focusField();
       } else if (!message.rejected.length) {
@@ -306,30 +372,33 @@ export default {
     <header><h2>{{ t('add.title') }}</h2><button type="button" class="ac-icon-button" :aria-label="t('close')" @click="close"><Icon name="x"/></button></header>
     <div class="ac-dialog-body">
       <label class="ac-field"><span>{{ t('add.links') }}</span>
-        <textarea ref="text" v-model="text" name="text" :aria-invalid="field === 'text' ? 'true' : null" rows="6" class="ac-mono" spellcheck="false" autocomplete="off" autocapitalize="off" :placeholder="t('add.placeholder')" aria-describedby="ac-add-count"></textarea></label>
-      <div id="ac-add-count" class="ac-add-count" aria-live="polite">
+        <textarea ref="text" v-model="text" name="text" :aria-invalid="field === 'text' ? 'true' : null" :rows="isFolder ? 2 : 6" @input="entered = true" class="ac-mono" spellcheck="false" autocomplete="off" autocapitalize="off" :placeholder="t('add.placeholder')" aria-describedby="ac-add-count"></textarea></label>
+      <div v-show="!isFolder" id="ac-add-count" class="ac-add-count" aria-live="polite">
         <template v-if="check && text.trim()"><span v-if="check.links" class="ac-pill ac-tone-ok">{{ t('add.n_links', {n: check.links}) }}</span>
           <span v-if="check.magnets" class="ac-pill ac-tone-seeding">{{ t('add.n_magnets', {n: check.magnets}) }}</span>
           <span v-if="check.invalid" class="ac-pill ac-tone-error">{{ t('add.n_invalid', {n: check.invalid}) }}</span></template>
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
       <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="w in check.lines" :key="w.line"><span class="ac-num">{{ w.line }}</span><bdi class="ac-mono ac-truncate" :title="w.text">{{ w.text }}</bdi><small>{{ w.reason }}</small></li></ul>
+      <label v-if="link && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
+      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="!declaration && !link.is_folder" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" @file="isFolder = false" @leave="close"/>
       <label v-if="offersFileChoice" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
-      <label class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
+      <label v-if="!isGroup" class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
       <ul v-if="files.length" class="ac-add-files"><li v-for="(f, i) in files" :key="i"><Icon :name="f.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ f.name }}</bdi><small v-if="f.error" class="ac-danger">{{ f.error }}</small><small v-else class="ac-faint">{{ f.token ? (f.size ? size(isPartial(f) ? wantedSize(f) : f.size) : t('kind.' + f.kind)) : t('add.uploading') }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: f.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
         <details v-if="f.files.length"><summary>{{ t('add.torrent_files', {wanted: f.wanted.length, n: f.files.length}) }}</summary>
           <FileChoice :files="f.files" v-model="f.wanted"/></details></li></ul>
+      <label v-if="offersName" class="ac-field"><span>{{ t('add.group_name') }}</span><input v-model="values.name" name="name" :aria-invalid="field === 'name' ? 'true' : null" autocomplete="off" spellcheck="false"><small>{{ t(isFolder ? 'folder.name_help' : 'add.group_name_help') }}</small></label>
+      <DeliveryFields v-if="isGroup" v-bind="{values, field, nodes}"/>
       <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.node') }}</span><select v-model="values.node" name="node" :aria-invalid="field === 'node' ? 'true' : null"><option value="">{{ t('add.any_node') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select></label>
         <label class="ac-field"><span>{{ t('task.priority') }}</span><select v-model="values.priority" name="priority"><option v-for="p in priorities" :key="p" :value="p">{{ t('priority.' + p) }}</option></select></label></div>
       <button type="button" class="ac-add-more-options" :aria-expanded="moreOptions ? 'true' : 'false'" @click="moreOptions = !moreOptions"><Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'"/>{{ t('add.more_options') }}</button>
       <template v-if="moreOptions">
+        <DeliveryFields v-if="!isGroup" v-bind="{values, field, nodes}"/>
         <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.tags') }}</span><input v-model="values.tags" name="tags" :aria-invalid="field === 'tags' ? 'true' : null" placeholder="gpu=yes" autocomplete="off" spellcheck="false"><small>{{ t('add.tags_help') }}</small></label>
           <label class="ac-field"><span>{{ t('add.prefer') }}</span><input v-model="values.prefer_tags" name="prefer_tags" :aria-invalid="field === 'prefer_tags' ? 'true' : null" placeholder="disk=ssd" autocomplete="off" spellcheck="false"><small>{{ t('add.prefer_help') }}</small></label></div>
-        <label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option v-if="here" value="here">{{ t('add.deliver_to.here', {node: here.name}) }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
-        <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option></select><small>{{ t('add.copies.help') }}</small></label>
         <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.dir') }}</span><input v-model="values.dir" name="dir" :aria-invalid="field === 'dir' ? 'true' : null" placeholder="isos/debian" autocomplete="off" spellcheck="false"><small>{{ t('add.dir_help') }}</small></label>
           <label class="ac-field"><span>{{ t('add.not_before') }}</span><input v-model="values.not_before" name="not_before" :aria-invalid="field === 'not_before' ? 'true' : null" type="datetime-local"><small>{{ t('add.not_before_help') }}</small></label></div>
         <div class="ac-field-pair"><label v-for="name in limits" :key="name" class="ac-field"><span>{{ t('option.' + name) }}</span><input v-model="values[name]" :name="name" :aria-invalid="field === name ? 'true' : null" autocomplete="off"><small>{{ t('option.' + name + '.help') }}</small></label></div>
-        <label class="ac-field"><span>{{ t('add.checksum') }}</span><input v-model="values.checksum" name="checksum" :aria-invalid="field === 'checksum' ? 'true' : null" placeholder="sha-256=…" class="ac-mono" autocomplete="off" spellcheck="false"><small>{{ t('add.checksum_help') }}</small></label>
+        <label v-if="!isGroup" class="ac-field"><span>{{ t('add.checksum') }}</span><input v-model="values.checksum" name="checksum" :aria-invalid="field === 'checksum' ? 'true' : null" placeholder="sha-256=…" class="ac-mono" autocomplete="off" spellcheck="false"><small>{{ t('add.checksum_help') }}</small></label>
         <label class="ac-field"><span>{{ t('add.headers') }}</span><textarea v-model="values.headers" name="headers" :aria-invalid="field === 'headers' ? 'true' : null" rows="2" class="ac-mono" placeholder="Cookie: …" autocomplete="off" spellcheck="false"></textarea><small>{{ t('add.headers_help') }}</small></label>
         <label class="ac-field"><span>{{ t('task.trust.hosts') }}</span><input v-model="values.trusted_hosts" name="options.trusted-hosts" :aria-invalid="field === 'options.trusted-hosts' ? 'true' : null" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('add.trusted_hosts_help') }}</small></label>
       </template>
@@ -341,7 +410,8 @@ export default {
     <footer><p v-if="error" class="ac-form-error ac-add-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
       <label class="ac-check"><input type="checkbox" v-model="values.paused" name="paused"><span>{{ t('add.paused') }}</span></label>
       <button type="button" class="ac-button ac-subtle" @click="close">{{ t('cancel') }}</button>
-      <button type="submit" class="ac-button ac-primary" :disabled="busy || !(text.trim() || count) || uploads.some((f) => f.files.length && !f.wanted.length)"><Icon name="download"/>{{ submitLabel }}</button></footer>
+      <button v-if="lacksSpace" type="button" class="ac-button" @click="submit(true)">{{ t('add.anyway') }}</button>
+      <button type="submit" class="ac-button ac-primary" :disabled="busy || !canSubmit"><Icon name="download"/>{{ submitLabel }}</button></footer>
   </form>
 </dialog>
 </div>`,

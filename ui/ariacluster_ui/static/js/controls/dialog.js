@@ -1,10 +1,12 @@
 // A modal dialog. The browser keeps the focus inside; Escape cancels. On a phone it slides in from below.
-// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link, copy.
+// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link, copy,
+// changes.
 import { Icon, copyText, t } from "ariacluster";
-import { FileChoice } from "ariacluster/controls/torrent_file_picker.js";
+import { FileChoice } from "ariacluster/controls/file_picker.js";
+import { GroupChanges } from "ariacluster/controls/group_changes.js";
 
 export default {
-  components: { FileChoice, Icon },
+  components: { FileChoice, GroupChanges, Icon },
   props: {
     heading: String,
     text: String,
@@ -69,6 +71,7 @@ export default {
         <div v-else-if="f.type === 'copy'" class="ac-copy-field"><code class="ac-code">{{ f.value }}</code>
           <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ copied ? t('task.copied') : f.label }}</button></div>
         <label v-else-if="f.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[f.name]"><span>{{ f.label }}</span></label>
+        <GroupChanges v-else-if="f.type === 'changes'" :rows="f.rows"/>
         <FileChoice v-else-if="f.type === 'files'" :files="f.files" v-model="values[f.name]"/>
         <label v-else-if="f.type === 'select'" class="ac-field"><span>{{ f.label }}</span>
           <select :name="f.name" v-model="values[f.name]"><option v-for="[value, label] in f.options" :key="value" :value="value">{{ label }}</option></select></label>

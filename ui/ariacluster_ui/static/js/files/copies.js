@@ -26,8 +26,8 @@ export const isOnline = ({ node }) => state.nodes[node]?.status !== "offline";
 export const isReadable = (copy) => copy.intact && isOnline(copy);
 
 // The URL of the file, or of a zip archive if there are several. Empty if no node can send them.
-export const downloadUrl = ({ id, copies, file_count: count }) =>
-  count && copies.some(isReadable) ? fileUrl(id, count === 1 ? 1 : 0) : "";
+export const downloadUrl = ({ id, copies, group, file_count: count }) =>
+  count && copies.some(isReadable) ? fileUrl(id, count === 1 && !group ? 1 : 0) : "";
 
 // Empty unless all nodes that have the files are offline.
 export function awayText({ copies }) {

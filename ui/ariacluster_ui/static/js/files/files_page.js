@@ -56,7 +56,7 @@ const FileRow = {
   extends: TaskRow,
   computed: {
     kindIcon() {
-      return this.task.file_count > 1 ? "folder" : TYPE_ICONS[this.task.type];
+      return this.task.group || this.task.file_count > 1 ? "folder" : TYPE_ICONS[this.task.type];
     },
     path() {
       return this.task.copies.find(isReadable)?.path || "";
@@ -75,7 +75,7 @@ const FileRow = {
   <span role="cell" class="ac-td-node"><CopyPills :copies="task.copies"/></span>
   <span role="cell" class="ac-td-size ac-right ac-num">{{ size(task.total) }}</span>
   <span role="cell" class="ac-td-actions">
-    <a v-if="task.file_count === 1 && isViewable(path)" class="ac-icon-button" target="_blank" :href="fileLink + '?inline=true'" :aria-label="t('files.open') + ': ' + task.name" :title="t('files.open')" @click.stop><Icon name="eye"/></a>
+    <a v-if="task.file_count === 1 && !task.group && isViewable(path)" class="ac-icon-button" target="_blank" :href="fileLink + '?inline=true'" :aria-label="t('files.open') + ': ' + task.name" :title="t('files.open')" @click.stop><Icon name="eye"/></a>
     <a v-if="fileLink" class="ac-icon-button" download :href="fileLink" :aria-label="t('files.download') + ': ' + task.name" :title="t('files.download')" @click.stop><Icon name="download"/></a>
     <button type="button" class="ac-icon-button" aria-haspopup="menu" :aria-label="t('tasks.menu', {name: task.name})" @click.stop="$emit('menu', $event)"><Icon name="ellipsis-vertical"/></button></span>
 </div>`,

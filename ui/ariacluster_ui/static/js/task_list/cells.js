@@ -2,13 +2,24 @@
 import { Icon, NodeChip, absenceOf, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
 import { CopyPills, awayText, downloadUrl, isOnline } from "ariacluster/files/copies.js";
 
-const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link" };
+const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link", group: "folder" };
+
+// "12 of 40 files". Failures are named at once, because the group itself fails only when nothing else is left to do.
+export function groupProgress({ status, group: { count, states } }) {
+  if (states.completed === count) return t("picker.files", { n: count });
+  const done = t("folder.progress", { done: states.completed || 0, n: count });
+  return states.failed && status !== "failed" ? `${done} · ${t("folder.failed", { n: states.failed })}` : done;
+}
+
+export const totalSize = (task) => (task.group?.unsized ? "≥ " : "") + format.size(task.total);
+
+export const timeLeft = (task) => format.timeLeft(task.done, task.group?.unsized ? 0 : task.total, task.speed);
 
 const isRunning = (task) => task.status === "downloading" || (task.status === "delivering" && task.speed > 0);
 
 // The time left of a running download; for finished ones, the time since the last change.
 function timeText(task, minute) {
-  if (isRunning(task)) return format.timeLeft(task.done, task.total, task.speed);
+  if (isRunning(task)) return timeLeft(task);
   return ["pending", "queued", "delivering"].includes(task.status) ? "" : format.ago(minute - task.updated);
 }
 
@@ -61,7 +72,7 @@ export const TaskRow = {
     // Replaces the columns on a phone.
     phoneText() {
       if (!state.phone) return "";
-      const size = this.task.total ? format.size(this.task.total) : "";
+      const size = this.task.total ? totalSize(this.task) : "";
       const speed = isRunning(this.task) ? format.speed(this.task.speed) : "";
       return [size, speed, this.time].filter((text) => text && text !== "—").join(" · ");
     },
@@ -71,6 +82,8 @@ export const TaskRow = {
     url,
     nodeColor,
     nodeName,
+    groupProgress,
+    totalSize,
     size: format.size,
     // The browser has already toggled the checkbox, but Shift may select a range instead.
     async toggle(event) {
@@ -83,11 +96,11 @@ export const TaskRow = {
 <div role="row" :data-task="task.id" :class="['ac-tr', 'ac-status-' + task.status, showCopies && 'ac-with-copies', selected && 'ac-selected-row', current && 'ac-current']">
   <span role="cell" class="ac-td-check"><input type="checkbox" :checked="selected" :aria-label="t('tasks.select', {name: task.name})" @click.stop="toggle"></span>
   <span role="cell" class="ac-td-name"><span class="ac-kind"><Icon :name="kindIcon"/></span><span class="ac-td-text"><a class="ac-truncate" :href="url('/tasks/' + task.id)" :title="task.name"><bdi>{{ task.name }}</bdi></a>
-    <small class="ac-td-meta"><CopyPills v-if="showCopies" :copies="task.copies"/><span v-if="task.unsynced" class="ac-tag" :title="t('tasks.unsynced_help')"><Icon name="map-pin"/><span class="ac-truncate">{{ t('tasks.unsynced') }}</span></span><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
+    <small class="ac-td-meta"><span v-if="task.group" class="ac-truncate ac-num">{{ groupProgress(task) }}</span><CopyPills v-if="showCopies" :copies="task.copies"/><span v-if="task.unsynced" class="ac-tag" :title="t('tasks.unsynced_help')"><Icon name="map-pin"/><span class="ac-truncate">{{ t('tasks.unsynced') }}</span></span><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
   <span role="cell" class="ac-td-status"><span :class="'ac-pill ac-tone-' + icon[1]" :title="t('state.' + task.status)"><Icon :name="icon[0]"/><span class="ac-pill-text">{{ t('state.' + task.status) }}</span></span></span>
   <ProgressCells :task="task" :tone="icon[1]" :minute="minute"/>
   <span role="cell" class="ac-td-node"><NodeChip v-if="task.node" :id="task.node" link/></span>
-  <span role="cell" class="ac-td-size ac-right ac-num">{{ task.total ? size(task.total) : '—' }}</span>
+  <span role="cell" class="ac-td-size ac-right ac-num">{{ task.total ? totalSize(task) : '—' }}</span>
   <span role="cell" class="ac-td-actions"><a v-if="fileLink" class="ac-icon-button" download :href="fileLink" :aria-label="t('files.download') + ': ' + task.name" :title="t('files.download')" @click.stop><Icon name="download"/></a><button v-if="action" type="button" class="ac-icon-button" :aria-label="t('task.do.' + action) + ': ' + task.name" :title="t('task.do.' + action)" @click.stop="$emit('action', action)"><Icon :name="actionIcon"/></button><button type="button" class="ac-icon-button" :aria-label="t('task.do.remove') + ': ' + task.name" :title="t('task.do.remove')" @click.stop="$emit('action', 'remove')"><Icon name="trash-2"/></button><button type="button" class="ac-icon-button" aria-haspopup="menu" :aria-label="t('tasks.menu', {name: task.name})" @click.stop="$emit('menu', $event)"><Icon name="ellipsis-vertical"/></button></span>
 </div>`,
 };

@@ -168,7 +168,7 @@ export default {
       return this.icons[task.status] || ["info", "plain"];
     },
     mainAction(task) {
-      return ["pause", "resume", "retry"].find((action) => task.actions.includes(action));
+      return ["add_folder", "pause", "resume", "retry"].find((action) => task.actions.includes(action));
     },
     // -- view
     changeView(changes) {

@@ -1,6 +1,6 @@
 // The steps before a torrent behind a link starts: wait for its file list, choose files, start.
 import { Icon, preference, t } from "ariacluster";
-import { FileChoice } from "ariacluster/controls/torrent_file_picker.js";
+import { FileChoice } from "ariacluster/controls/file_picker.js";
 
 const MAX_DRAFTS = 10; // nobody deletes those of downloads that are removed
 const drafts = preference("file-choices", []); // [task id, selected numbers], the newest first

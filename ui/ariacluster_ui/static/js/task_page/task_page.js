@@ -16,6 +16,7 @@ import {
   url,
 } from "ariacluster";
 import { CopiesCard, awayText, downloadUrl, isViewable } from "ariacluster/files/copies.js";
+import { groupProgress, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
@@ -28,6 +29,9 @@ export default {
   components: { CopiesCard, FirstFileChoice, Icon, Menu, NodeChip, TorrentCard },
   props: { icons: Object },
   emits: ["action", "choose", "ready", "start"],
+  provide() {
+    return { shownGroup: () => this.task.group };
+  },
   data: () => ({
     state,
     task: null,
@@ -95,7 +99,7 @@ export default {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
       // The main action of a completed download is to get its files.
       return this.task.status === "completed"
-        ? first.filter((id) => ["retry", "cancel_copies", "resume_seeding", "stop_seeding"].includes(id))
+        ? first.filter((id) => ["retry", "cancel_copies", "sync", "resume_seeding", "stop_seeding"].includes(id))
         : first;
     },
     menu() {
@@ -106,6 +110,7 @@ export default {
         danger: id === "remove" || id === "delete",
         separator: id === "remove",
       }));
+      if (!this.task.links.length) return items;
       return [{ id: "copy_link", text: t("task.do.copy_link"), icon: "copy" }, ...items];
     },
     // Leave out the name of the node, because it is shown above the reason.
@@ -117,11 +122,10 @@ export default {
     sizeText() {
       const { done, total, status } = this.task;
       if (status === "completed") return format.size(total);
-      return total ? `${format.size(done)} ${t("of", { size: format.size(total) })}` : format.size(done);
+      return total ? `${format.size(done)} ${t("of", { size: totalSize(this.task) })}` : format.size(done);
     },
     timeLeft() {
-      const { done, total, speed } = this.task;
-      return format.timeLeft(done, total, speed);
+      return timeLeft(this.task);
     },
     facts() {
       const task = this.task;
@@ -129,7 +133,7 @@ export default {
         { name: t("task.id"), text: task.id, mono: true },
         { name: t("task.kind"), text: t(`kind.${task.kind}`) },
         { name: t("task.priority"), text: t(`priority.${task.priority}`) },
-        {
+        !task.group && {
           name: t("task.attempt"),
           text: task.attempt ? t("task.attempt_of", { attempt: task.attempt, most: task.max_attempts }) : "—",
         },
@@ -140,7 +144,10 @@ export default {
           title: new Date(task.created * 1000).toISOString(),
         },
         { name: t("task.changed"), text: format.ago(state.now - task.updated) },
-      ];
+      ].filter(Boolean);
+      if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
+      for (const name of ["include", "exclude"].filter((one) => task.source?.[one].length))
+        facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.unsynced)
         facts.push({ name: t("topology.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });
@@ -205,6 +212,7 @@ export default {
     duration: format.duration,
     dateTime: format.dateTime,
     age: (at) => format.age(Math.max(0, state.now - at)),
+    groupProgress,
     isViewable,
     nodeName,
     isSafe: (link) => SAFE_LINK.test(link),
@@ -220,7 +228,7 @@ export default {
   template: `
 <div v-if="removed" class="ac-card ac-empty"><Icon name="trash-2"/><b>{{ t('task.removed') }}</b><p>{{ t('task.removed_text') }}</p><a class="ac-button" :href="url('/tasks')">{{ t('task.all') }}</a></div>
 <div v-else-if="!task" class="ac-skeleton ac-task-skeleton"></div>
-<div v-else class="ac-task"><div class="ac-task-main">
+<div v-else :class="['ac-task', task.group && 'ac-group-page']"><div class="ac-task-main">
   <FirstFileChoice v-if="task.file_choice" :task="task" :choice="details?.choice" @start="$emit('start', $event)"/>
   <section class="ac-card ac-task-summary" :aria-label="t('task.progress')">
     <div class="ac-task-top">
@@ -228,14 +236,15 @@ export default {
         <span v-if="task.priority !== 'normal'" class="ac-tag"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span>
         <span v-for="tag in task.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
       <span class="ac-task-actions">
-        <a v-if="fileLink && task.status !== 'delivering'" class="ac-button ac-primary" download :href="fileLink"><Icon name="download"/>{{ t(task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
+        <a v-if="fileLink && task.status !== 'delivering'" class="ac-button ac-primary" download :href="fileLink"><Icon name="download"/>{{ t(task.group || task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
         <button v-for="action in visibleActions" :key="action" type="button" :class="['ac-button', ['remove', 'delete'].includes(action) && 'ac-danger']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button>
         <Menu :items="menu" :label="t('task.menu')" @pick="run"/></span>
     </div>
     <div class="ac-task-status">
-      <b v-if="task.total || task.status === 'completed'" class="ac-task-percent ac-num">{{ percent(task.percent) }}</b><b v-else class="ac-task-percent ac-unknown">{{ t('task.unknown_size') }}</b>
+      <b v-if="task.total || task.group || task.status === 'completed'" class="ac-task-percent ac-num">{{ percent(task.percent) }}</b><b v-else class="ac-task-percent ac-unknown">{{ t('task.unknown_size') }}</b>
       <span v-if="task.total || task.done" class="ac-muted ac-num">{{ sizeText }}</span>
-      <span class="ac-task-speed"><template v-if="task.speed >= 1"><b class="ac-num">{{ speed(task.speed) }}</b><small v-if="timeLeft !== '—'">{{ t('task.left', {time: timeLeft}) }}</small></template><small v-else-if="task.status === 'downloading' && !task.file_choice">{{ t('task.stalled') }}</small>
+      <span v-if="task.group" class="ac-tag ac-num"><Icon name="folder"/>{{ groupProgress(task) }}</span>
+      <span class="ac-task-speed"><template v-if="task.speed >= 1"><b class="ac-num">{{ speed(task.speed) }}</b><small v-if="timeLeft !== '—'">{{ t('task.left', {time: timeLeft}) }}</small></template><small v-else-if="task.status === 'downloading' && !task.file_choice && !task.group">{{ t('task.stalled') }}</small>
         <NodeChip v-if="task.node" :id="task.node" link/></span>
     </div>
     <div :class="'ac-bar ac-tone-' + (task.status === 'downloading' ? 'accent' : task.tone)" role="progressbar" :aria-label="t('task.progress')" aria-valuemin="0" aria-valuemax="100" :aria-valuenow="Math.floor(task.percent)"><i :style="{width: task.percent + '%'}"></i></div>
@@ -248,8 +257,9 @@ export default {
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
       <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
   </section>
+  <slot/>
   <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
-  <section class="ac-card ac-task-files"><template v-if="!task.file_choice"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
+  <section v-if="!task.group || links.length" class="ac-card ac-task-files"><template v-if="!task.file_choice && !task.group"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <ul v-if="files.length" class="ac-list"><li v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :class="['ac-file', !f.selected && 'ac-unselected']"><Icon name="file-down"/><a v-if="f.link && f.percent === 100" class="ac-truncate" download :href="f.link" :title="f.path"><bdi>{{ f.path }}</bdi></a><bdi v-else class="ac-truncate" :title="f.path">{{ f.path }}</bdi>
       <a v-if="f.link && isViewable(f.path)" class="ac-icon-button" target="_blank" :href="f.link + '?inline=true'" :aria-label="t('files.open') + ': ' + f.path" :title="t('files.open')"><Icon name="eye"/></a><span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></li></ul>
@@ -264,7 +274,7 @@ export default {
   </div><div class="ac-task-side">
   <section class="ac-card ac-task-facts"><div class="ac-card-head"><h2>{{ t('task.facts') }}</h2></div>
     <dl class="ac-facts"><div v-for="(f, i) in facts" :key="i"><dt>{{ f.name }}</dt><dd :class="['ac-clamp', f.mono && 'ac-mono']" :title="f.title || f.text">{{ f.text }}</dd></div></dl></section>
-  <section class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
+  <section v-if="task.has_history" class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
     <ul v-if="history && history.length" class="ac-list"><li v-for="e in history" :key="e.seq"><div class="ac-feed-row"><span :class="'ac-icon-tile ac-tone-' + e.tone"><Icon :name="e.icon"/></span>
       <p><template v-for="(part, i) in splitAround(translate(e.text), e.name)"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><small v-if="e.client" class="ac-faint"> · {{ t('activity.requested_by', {client: e.client}) }}</small></p>
       <time :datetime="new Date(e.at * 1000).toISOString()" :title="dateTime(e.at)">{{ age(e.at) }}</time></div></li></ul>

@@ -1,16 +1,21 @@
-// Checkboxes for the files and folders of a torrent. `files`: [number, path, bytes] of each; the model has the selected numbers.
+// Checkboxes for the files and folders of a torrent or a listing. The model has the selected numbers.
+// `files`: [number, path, bytes] of each; a listing adds two counts, see `Choice` in presenters/groups.py.
 import { Icon, format, t } from "ariacluster";
 
 const FEW_FILES = 12; // up to this number, folders start open and there is no search
 const PAGE_ROWS = 200; // thousands of rows would make every click slow
 const MAX_INDENT = 6;
 
+const sum = (files, column, fallback = 0) => files.reduce((total, file) => total + (file[column] ?? fallback), 0);
+const countOf = (files) => sum(files, 3, 1);
+
 // Return the files and folders directly in one folder, whose path has `start` characters. Paths of folders end with "/".
 function entriesOf(files, start, depth) {
   const entries = new Map();
   for (const file of files) {
     const path = file[1].slice(0, file[1].indexOf("/", start) + 1 || undefined);
-    if (!entries.has(path)) entries.set(path, { path, start, depth, isFolder: path.endsWith("/"), files: [] });
+    const isFolder = path.slice(start).endsWith("/");
+    if (!entries.has(path)) entries.set(path, { path, start, depth, isFolder, files: [] });
     entries.get(path).files.push(file);
   }
   return [...entries.values()];
@@ -18,7 +23,7 @@ function entriesOf(files, start, depth) {
 
 export const FileChoice = {
   components: { Icon },
-  props: { files: Array, modelValue: Array },
+  props: { files: Array, modelValue: Array, wholePaths: Boolean },
   emits: ["update:modelValue"],
   data: () => ({ search: "", toggled: new Set(), limit: PAGE_ROWS }),
   computed: {
@@ -26,6 +31,7 @@ export const FileChoice = {
     many: ({ files }) => files.length > FEW_FILES,
     // The length of the folders that all paths begin with, which are not shown.
     start() {
+      if (this.wholePaths) return 0;
       let common = this.files[0][1].replace(/[^/]+$/, "");
       for (const [, path] of this.files) while (!path.startsWith(common)) common = common.replace(/[^/]*\/$/, "");
       return common.length;
@@ -43,7 +49,8 @@ export const FileChoice = {
       while (waiting.length && rows.length <= this.limit) {
         const entry = waiting.shift();
         const open = entry.isFolder && this.toggled.has(entry.path) === (this.many && !this.search);
-        rows.push({ ...entry, open, name: entry.path.slice(entry.start).replace("/", "") });
+        const name = entry.path.slice(entry.start).replace("/", "") || t("picker.rest", { n: countOf(entry.files) });
+        rows.push({ ...entry, open, name });
         if (open)
           waiting = entriesOf(entry.files, entry.path.length, Math.min(entry.depth + 1, MAX_INDENT)).concat(waiting);
       }
@@ -52,9 +59,9 @@ export const FileChoice = {
     summary() {
       const wanted = this.selectedOf(this.files);
       return t("picker.summary", {
-        wanted: format.count(wanted.length),
-        n: this.files.length,
-        size: this.size(wanted),
+        wanted: format.count(countOf(wanted)),
+        n: countOf(this.files),
+        size: this.size(wanted) || t("task.unknown_size"),
       });
     },
   },
@@ -66,7 +73,12 @@ export const FileChoice = {
   },
   methods: {
     t,
-    size: (files) => format.size(files.reduce((sum, [, , length]) => sum + length, 0)),
+    countOf,
+    size(files) {
+      const bytes = sum(files, 2);
+      if (!sum(files, 4)) return format.size(bytes);
+      return bytes ? `≥ ${format.size(bytes)}` : "";
+    },
     selectedOf(files) {
       const { selected } = this;
       return files.filter(([number]) => selected.has(number));
@@ -90,11 +102,11 @@ export const FileChoice = {
   template: `
 <div class="ac-file-choice">
   <input v-if="many" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')" @keydown.enter.prevent>
-  <div class="ac-file-choice-row"><label class="ac-check"><input type="checkbox" v-bind="checkbox(matches)" :disabled="!matches.length" @change="select(matches, $event)"><b>{{ search ? t('picker.matches', {n: matches.length}) : t('add.all_files') }}</b></label><small class="ac-muted ac-num" aria-live="polite">{{ summary }}</small></div>
+  <div class="ac-file-choice-row"><label class="ac-check"><input type="checkbox" v-bind="checkbox(matches)" :disabled="!matches.length" @change="select(matches, $event)"><b>{{ search ? t('picker.matches', {n: countOf(matches)}) : t('add.all_files') }}</b></label><small class="ac-muted ac-num" aria-live="polite">{{ summary }}</small></div>
   <div class="ac-file-choice-list">
-    <div v-for="row in rows.slice(0, limit)" :key="row.path" class="ac-file-choice-row" :style="{paddingInlineStart: row.depth * 26 + 'px'}">
+    <div v-for="row in rows.slice(0, limit)" :key="row.start + ':' + row.path" class="ac-file-choice-row" :style="{paddingInlineStart: row.depth * 26 + 'px'}">
       <template v-if="row.isFolder"><input type="checkbox" v-bind="checkbox(row.files)" :aria-label="row.name" @change="select(row.files, $event)">
-        <button type="button" :aria-expanded="row.open ? 'true' : 'false'" @click="toggleFolder(row.path)"><Icon :name="row.open ? 'chevron-down' : 'chevron-right'"/><bdi>{{ row.name }}</bdi><small class="ac-muted ac-num">{{ t('picker.files', {n: row.files.length}) }}</small></button></template>
+        <button type="button" :aria-expanded="row.open ? 'true' : 'false'" @click="toggleFolder(row.path)"><Icon :name="row.open ? 'chevron-down' : 'chevron-right'"/><bdi>{{ row.name }}</bdi><small class="ac-muted ac-num">{{ t('picker.files', {n: countOf(row.files)}) }}</small></button></template>
       <label v-else class="ac-check"><input type="checkbox" v-bind="checkbox(row.files)" @change="select(row.files, $event)"><bdi>{{ row.name }}</bdi></label>
       <small class="ac-muted ac-num">{{ size(row.files) }}</small></div>
     <button v-if="rows.length > limit" type="button" class="ac-show-more" @click="showMore">{{ t('picker.more') }}</button></div>

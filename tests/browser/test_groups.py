@@ -1,0 +1,152 @@
+"""Folders and named lists in the web app, with a real node."""
+
+import re
+import zipfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote
+
+import pytest
+import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from playwright.async_api import Locator, Page, expect
+
+from ariacluster.protocol import routes
+from tests.support import nodes
+from tests.support.browser import Watched, chromium, visiting
+from tests.support.demo import webapp
+from tests.support.nodes import Node
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+
+class Server(NamedTuple):
+    """Serves `files` by path, with index pages like those of nginx. `sizes` overrides what those say."""
+
+    url: str
+    files: dict[str, str]
+    sizes: dict[str, int]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def server() -> AsyncIterator[Server]:
+    files: dict[str, str] = {}
+    sizes: dict[str, int] = {}
+
+    async def serve(request: web.Request) -> web.Response:
+        if (path := request.match_info["path"]) in files:
+            return web.Response(text=files[path], content_type="text/html" if path.endswith("/") else None)
+        entries = {}
+        for file in [file for file in files if file.startswith(path)]:
+            name, slash, _ = file.removeprefix(path).partition("/")
+            size = sizes.get(file, len(files[file]))
+            entries[name] = f'<a href="{quote(name)}{slash}">{name}</a>  01-Jan-2020 10:00  {"-" if slash else size}\n'
+        page = f"<html><title>Index of /{path}</title><pre>{''.join(entries.values())}</pre></html>"
+        return web.Response(text=page, content_type="text/html")
+
+    app = web.Application()
+    app.router.add_get("/{path:.*}", serve)
+    async with TestServer(app) as running:
+        yield Server(str(running.make_url("/")), files, sizes)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Node]:
+    async with nodes.cluster(tmp_path_factory.mktemp("nodes"), 1) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def watched(node: Node, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Watched]:
+    async with (
+        chromium() as browser,
+        webapp(tmp_path_factory.mktemp("web"), f"http://{node.address}") as (url, _),
+        visiting(browser, url) as tab,
+    ):
+        await tab.page.add_init_script("localStorage.clear()")  # the draft of the previous test
+        yield tab
+        tab.clean()
+
+
+def button(within: Page | Locator, name: str) -> Locator:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server: Server) -> None:
+    server.files.update({f"album/{name}": "old" for name in ("a.txt", "cd/[1].txt", "cd/1.txt", "x.log")})
+    page = await watched.open("/tasks?add=")
+    dialog = page.locator("dialog")
+    await page.locator("[name=text]").fill(f"{server.url}album/")
+    await page.get_by_label("[1].txt").uncheck()
+    await page.get_by_label("Exclude").fill("*.log")
+    await expect(dialog).to_contain_text("2 of 3 · 6 B")
+    assert await watched.violations() == []
+    await button(page, "Add folder").click()
+    await page.locator(".ac-status-completed", has_text="2 files").get_by_role("link", name="album", exact=True).click()
+    await page.get_by_role("link", name="a.txt").first.click()
+    await page.locator(".ac-back", has_text="album").click()
+    await expect(page.locator("[data-task]")).to_have_count(2)
+
+    server.files.update({"album/a.txt": "changed", "album/b.txt": "new"})
+    await button(page, "Sync").click()
+    await expect(dialog.locator("summary")).to_contain_text(["1 new", "1 changed"])
+    await button(page, "Replace 1 changed file").click()
+    await expect(page.locator(".ac-task-summary", has_text="Completed")).to_contain_text("13 B")
+    async with page.expect_download() as download:
+        await page.locator(".ac-task-summary a[download]").click()
+    with zipfile.ZipFile(await (await download.value).path()) as archive:
+        found = {Path(name).name: archive.read(name) for name in archive.namelist()}
+    assert found == {"a.txt": b"changed", "b.txt": b"new", "1.txt": b"old"}
+
+    # Any web page can open this address, so the listing waits for a click.
+    await watched.open(f"/tasks?add={server.url}album/")
+    await button(page, "List files").click()
+    await expect(dialog.locator(".ac-changes > *")).to_have_text([re.compile("^3 not compared")])
+
+
+async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:
+    server.files.update({"big/huge": "", "big/small": "a", "page/": "<h1>Welcome</h1>"})
+    server.sizes["big/huge"] = 10**13
+    page = await watched.open("/tasks?add=")
+    await page.locator("[name=text]").fill(f"{server.url}big/")
+    await expect(page.locator("dialog .ac-warning")).to_contain_text("The files need")
+    await button(page, "Add folder").click()
+    await expect(button(page, "Add anyway")).to_be_visible()
+    await page.get_by_label("huge").uncheck()
+    await expect(page.locator("dialog .ac-warning")).to_have_count(0)
+
+    await page.locator("[name=text]").fill(f"{server.url}page/")
+    await expect(page.get_by_label("Download as a folder")).not_to_be_checked()
+    await page.get_by_label("Download as a folder").check()
+    await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("No files found")
+
+
+async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, server: Server, node: Node) -> None:
+    _, other = await node.post(routes.TASKS, {"url": f"{server.url}other", "paused": True})
+    page = await watched.open("/tasks?add=")
+    await page.locator("[name=text]").fill("\n".join(f"{server.url}part-{number}" for number in range(52)))
+    await page.get_by_label("Group name").fill("parts")
+    await page.get_by_label("Add as paused").check()
+    await button(page, "Add 52").click()
+    await page.locator(".ac-status-paused", has_text="0 of 52 files").get_by_role("link", name="parts").click()
+    await expect(page.locator(".ac-task-actions .ac-button")).to_have_text(["Resume", "Edit"])
+    await button(page, "Next page").click()
+    await expect(page.locator("[data-task]")).to_have_count(2)
+    await page.locator(".ac-th input").check()
+    await page.locator(".ac-all").click()
+    await button(page.locator(".ac-bulk"), "Cancel").click()
+    await page.locator("dialog [type=submit]").click()
+    await expect(page.locator(".ac-filter", has_text="Canceled")).to_contain_text("52")
+    await page.locator(".ac-back").click()
+    await expect(page.locator(f"[data-task='{other['id']}']")).to_contain_text("Paused")
+
+
+async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, server: Server, node: Node) -> None:
+    server.files["pub/a.txt"] = "a"
+    _, task = await node.post(routes.TASKS, {"url": f"{server.url}pub/"})
+    page = await watched.open(f"/tasks/{task['id']}")
+    await button(page, "Add as folder").click()
+    await button(page, "Add folder").click()
+    await expect(page.locator(".ac-status-completed")).to_contain_text("a.txt")

@@ -1,0 +1,101 @@
+"""The preview of a folder as rows with check boxes, the patterns for the checked ones, and the changes of a group."""
+
+from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple
+
+from ariacluster.domain import path_patterns
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.protocol.groups import Changes, GroupPreview
+from ariacluster_ui.i18n import message_or_text, t
+
+
+class Choice(NamedTuple):
+    """A row for `controls/file_picker.js`: a file, or all files of a folder that a large preview leaves out. The `path` of
+    those is their folder's, with a final slash; it is empty at the top."""
+
+    number: int
+    path: str
+    total_bytes: int
+    file_count: int
+    unsized_count: int
+
+    @property
+    def is_file(self) -> bool:
+        return bool(self.path) and not self.path.endswith("/")
+
+
+def choices_of(preview: GroupPreview) -> list[Choice]:
+    """Return rows that have each file of the preview exactly once."""
+    rest = {"": [preview.total_bytes, preview.file_count, preview.unsized_count]}
+    for entry in preview.tree:
+        own = rest[entry.path + "/" * entry.is_folder] = [entry.total_bytes, entry.file_count, entry.unsized_count]
+        parent = entry.path[: entry.path.rfind("/") + 1]
+        rest[parent] = [whole - part for whole, part in zip(rest[parent], own, strict=True)]
+    paths = sorted(
+        (path for path in rest if rest[path][1]), key=lambda path: [(not one, one) for one in path.split("/")]
+    )
+    return [Choice(number, path, *rest[path]) for number, path in enumerate(paths)]
+
+
+def narrow_patterns(
+    choices: list[Choice], wanted: Collection[int], include: list[str], exclude: list[str]
+) -> tuple[list[str], list[str]]:
+    """Return the shortest `include` and `exclude` that select only the `wanted` rows of a preview with these patterns.
+
+    Raises `InvalidInput` if there are none.
+    """
+    checked = [one for one in choices if one.number in wanted]
+    unchecked = [one for one in choices if one.number not in wanted]
+    if not unchecked:
+        return include, exclude
+    if not checked:
+        raise InvalidInput("task.choose_files.none")
+    options = []
+    if excluded := _patterns_for(unchecked, checked):
+        options.append((include, exclude + excluded))
+    # A folder's name would bring back the files in it that `include` has left out.
+    if included := _patterns_for(checked, choices if include else unchecked):
+        options.append((included, exclude))
+    if not options:
+        raise InvalidInput("folder.unlisted_choice")
+    return min(options, key=lambda option: len(" ".join(option[0] + option[1])))
+
+
+def _patterns_for(choices: list[Choice], others: list[Choice]) -> list[str]:
+    """Name each choice by its highest folder that has none of the `others`. Empty if one of them can't be named."""
+    mixed = {folder for one in others for folder in _folders_above(one.path)}
+    paths = dict.fromkeys(
+        next((folder for folder in _folders_above(one.path) if folder not in mixed), one.path if one.is_file else "")
+        for one in choices
+    )
+    return [] if "" in paths else [path_patterns.escape(path) for path in paths]
+
+
+def _folders_above(path: str) -> Iterator[str]:
+    end = 0
+    while end := path.find("/", end) + 1:
+        yield path[:end]
+
+
+def preview_row(preview: GroupPreview) -> dict[str, Any]:
+    return {
+        "name": preview.name,
+        "folder": preview.folder,
+        "listing": preview.listing,
+        "excluded": preview.excluded_count,
+        "target": t("add.deliver_to.all") if preview.deliver_to_name == "all" else preview.deliver_to_name,
+        "free": preview.free_bytes,
+        "space_problem": message_or_text(preview.space_problem_code, preview.space_problem),
+        "group": preview.group,
+        "changes": change_rows(preview.changes) if preview.group else [],
+        "changed": preview.changes.changed.count,
+    }
+
+
+def change_rows(changes: Changes) -> list[dict[str, Any]]:
+    """Return a row per kind of change, for `controls/group_changes.js`."""
+    named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
+    rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
+    rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
+    rows.append(("unverified", changes.unverified_count, 0, []))
+    return [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]

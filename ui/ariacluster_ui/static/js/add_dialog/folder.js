@@ -1,0 +1,109 @@
+// The part of the dialog for a folder or model: its files with check boxes, patterns, the token, and where it all goes.
+// It exists for one link only, so a token never reaches the server of another.
+import { Icon, format, onMessage, state, t, translate, url } from "ariacluster";
+import { FileChoice } from "ariacluster/controls/file_picker.js";
+import { GroupChanges } from "ariacluster/controls/group_changes.js";
+
+const LIST_DELAY_MS = 500;
+const PREVIEWED = ["name", "dir", "node", "deliver_to", "copies", "headers", "trusted_hosts"]; // values that change a preview
+
+let lastRequest = 0;
+
+export const FolderPreview = {
+  components: { FileChoice, GroupChanges, Icon },
+  // `link`: from `check_text`. `detect`: the link may turn out to be a file. `automatic`: list it without a click.
+  props: { link: Object, values: Object, detect: Boolean, automatic: Boolean },
+  emits: ["preview", "status", "file", "leave"],
+  data: () => ({
+    fields: { include: "", exclude: "", token: "", replace: false },
+    preview: null,
+    files: [],
+    wanted: [],
+    error: "",
+    listingSince: null,
+  }),
+  created() {
+    this.unsubscribe = onMessage("folder_listed", this.show);
+    if (this.automatic) this.list();
+  },
+  beforeUnmount() {
+    this.unsubscribe();
+    clearTimeout(this.timer);
+    this.$emit("preview", {}); // cancels the listing
+  },
+  computed: {
+    query: ({ fields, values }) => JSON.stringify([fields, PREVIEWED.map((name) => values[name])]),
+    status() {
+      if (this.listingSince !== null) return "listing";
+      if (!this.preview || this.error) return "unlisted";
+      if (!this.wanted.length) return "empty";
+      return this.preview.group ? "known" : "new";
+    },
+    elapsed: ({ listingSince }) => (state.now - listingSince >= 2 ? format.duration(state.now - listingSince) : ""),
+    spaceWarning() {
+      const { space_problem: problem, free } = this.preview;
+      if (!problem || this.wanted.length === this.files.length) return translate(problem);
+      const bytes = this.wanted.reduce((sum, number) => sum + this.files[number][2], 0);
+      return bytes > free ? t("folder.no_space", { size: format.size(bytes), free: format.size(free) }) : "";
+    },
+  },
+  watch: {
+    query: "list",
+    status: {
+      immediate: true,
+      handler(status) {
+        this.$emit("status", status);
+      },
+    },
+  },
+  methods: {
+    t,
+    url,
+    size: format.size,
+    request() {
+      return { ...this.fields, url: this.link.url, listing: this.preview?.listing, wanted: this.wanted };
+    },
+    list() {
+      lastRequest += 1;
+      this.requestNumber = lastRequest;
+      this.listingSince = state.now;
+      this.error = "";
+      clearTimeout(this.timer);
+      const values = Object.fromEntries(PREVIEWED.map((name) => [name, this.values[name]]));
+      const event = { folder: { ...this.request(), detect: this.detect }, values, request: lastRequest };
+      this.timer = setTimeout(() => this.$emit("preview", event), LIST_DELAY_MS);
+    },
+    show({ request, error, code, files, patterns, preview }) {
+      if (request !== this.requestNumber) return;
+      this.listingSince = null;
+      this.error = error || "";
+      if (code === "not_a_folder" && this.detect) this.$emit("file");
+      if (error) return;
+      // Without its patterns, an existing group would get all the files that the user once left out.
+      if (!this.preview && !this.fields.include && !this.fields.exclude) Object.assign(this.fields, patterns);
+      const wanted = new Set(this.wanted);
+      const unchecked = new Set(this.files.filter(([number]) => !wanted.has(number)).map(([, path]) => path));
+      this.wanted = Object.freeze(files.filter(([, path]) => !unchecked.has(path)).map(([number]) => number));
+      this.files = Object.freeze(files);
+      this.preview = preview;
+    },
+  },
+  template: `
+<div class="ac-folder">
+  <p v-if="status === 'listing'" class="ac-folder-status"><progress :aria-label="t('folder.listing')"></progress><span role="status">{{ t('folder.listing') }}</span><small class="ac-muted ac-num">{{ elapsed }}</small></p>
+  <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
+  <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.target}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
+  <template v-if="preview && !error">
+    <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/tasks/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>
+      <GroupChanges :rows="preview.changes"/>
+      <label v-if="preview.changed" class="ac-check"><input type="checkbox" v-model="fields.replace"><span>{{ t('folder.replace', {n: preview.changed}) }}</span></label></template>
+    <p v-if="spaceWarning" class="ac-warning" role="alert">{{ spaceWarning }}</p>
+    <FileChoice v-if="files.length" :files="files" v-model="wanted" whole-paths/>
+    <p v-else class="ac-warning">{{ t('group.nothing_selected', {total: preview.excluded}) }}</p>
+    <small v-if="files.length && preview.excluded" class="ac-muted">{{ t('folder.excluded', {n: preview.excluded}) }}</small>
+  </template>
+  <div class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
+    <textarea v-model="fields[name]" :name="name" :rows="Math.min(4, fields[name].split('\\n').length)" autocomplete="off" autocapitalize="off" spellcheck="false"></textarea><small>{{ t('folder.patterns.' + name + '_help') }}</small></label></div>
+  <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.token') }}</span><input v-model="fields.token" type="password" name="token" autocomplete="new-password"><small>{{ t('folder.token_help') }}</small></label>
+</div>`,
+};
