@@ -1,8 +1,10 @@
 """The three lists of an aria2 client: active, waiting in queue order, and stopped in order of completion."""
 
+from itertools import islice
+
 from sortedcontainers import SortedList
 
-from ariacluster.domain.task import FINAL, Seeding, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, FINAL, Seeding, Task, TaskState
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
@@ -13,6 +15,10 @@ from ariacluster_node.tasks.query import SortIndex
 
 MAX_STOPPED = 1_000
 """Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""
+
+MAX_DELIVERING = 1_000
+"""Number of a group's files that are listed while they wait for delivery, the oldest ones. `tellActive` has no pages, and a
+whole group waits if its target is offline."""
 
 RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
 """States that are always active: clients take the files as soon as a download is complete."""
@@ -68,7 +74,12 @@ class TaskLists:
     def active(self) -> list[Task]:
         """Return the running tasks in order of submission."""
         state = self._replica.state
-        seqs = [seq for task_state in (*RUNNING, TaskState.QUEUED) for seq in state.by_state[task_state]]
+        seqs = [seq for task_state in ASSIGNED for seq in state.by_state[task_state]]
+        seqs += (
+            seq for seq, task_id in state.rows.by_state[TaskState.DELIVERING].items() if task_id not in state.groups
+        )
+        for files in state.groups.values():
+            seqs += islice(files.by_state[TaskState.DELIVERING], MAX_DELIVERING)
         seqs += (task.seq for task in self._seeders())
         tasks = (state.tasks[state.order[seq]] for seq in sorted(seqs))
         return [task for task in tasks if is_active(task)]
@@ -126,7 +137,9 @@ class TaskLists:
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""
-        progresses = (self._node_status.progress(task.node, task.id) for task in self.active() if task.result is None)
+        state = self._replica.state
+        tasks = (task for node in state.busy_nodes() for task in state.assigned_to(node))
+        progresses = (self._node_status.progress(task.node, task.id) for task in tasks if is_active(task))
         reports = [view.report for view in self._node_status.views() if view.online and view.report]
         return sum(progress.speed for progress in progresses if progress), sum(
             report.upload_speed for report in reports

@@ -1,7 +1,7 @@
 """Describe the nodes and the cluster, with its problems, for `/status`, `/nodes` and `/cluster`."""
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from itertools import islice
 
 import msgspec
@@ -61,17 +61,17 @@ class DrainProgress:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._left: defaultdict[str, set[str]] | None = None
+        self._left: defaultdict[str, dict[str, None]] | None = None
         replica.watch(self._on_applied)
 
-    def left_on(self, node: str) -> set[str]:
+    def left_on(self, node: str) -> Collection[str]:
         """Return the ids of the unfinished tasks that have their files on `node` but aren't assigned to it."""
         if self._left is None:
-            state, self._left = self._replica.state, defaultdict(set)
+            state, self._left = self._replica.state, defaultdict(dict)
             for task_id in (task_id for task_state in UNFINISHED for task_id in state.by_state[task_state].values()):
                 if where := _left_on(state.tasks[task_id]):
-                    self._left[where].add(task_id)
-        return self._left[node]
+                    self._left[where][task_id] = None
+        return self._left[node].keys()
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if applied is None:
@@ -79,9 +79,9 @@ class DrainProgress:
         elif self._left is not None:
             for before, after in applied.changes:
                 if before is not None and (where := _left_on(before)):
-                    self._left[where].discard(before.id)
+                    self._left[where].pop(before.id, None)
                 if after is not None and (where := _left_on(after)):
-                    self._left[where].add(after.id)
+                    self._left[where][after.id] = None
 
 
 def _left_on(task: Task) -> str | None:
@@ -335,7 +335,7 @@ class ClusterStatus:
         state, node = self._replica.state, view.member.id
         waits_for = []
         if draining := view.member.drain_until is not None:
-            waits_for = [*sorted(self._drain_progress.left_on(node)), *(task.id for task in state.assigned_to(node))]
+            waits_for = [*self._drain_progress.left_on(node), *(task.id for task in state.assigned_to(node))]
         resource = node_resource(
             view,
             settings=state.settings,

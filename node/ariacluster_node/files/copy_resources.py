@@ -96,7 +96,7 @@ class CopyResources:
         if group.state not in DOWNLOADED:
             return "", fields
         if is_lost:
-            return _unavailable([], damaged) if damaged else "group.not_whole", fields
+            return _unavailable([], damaged) if damaged else "group.lost", fields
         return (_unavailable(locations, []) if locations else "") or self._group_reason(group, transfers), fields
 
     def _group_reason(self, group: Task, transfers: list[TransferResource]) -> str:

@@ -20,7 +20,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.concurrency import WakeEvent, in_turns
 
 log = structlog.get_logger()
 
@@ -53,7 +53,8 @@ class CopyScheduler:
         self._node_status = node_status
         self._errors = TaskErrors(replica)
         self._due: set[str] = set()
-        self._lacking: dict[str, None] = {}
+        self._lacking: dict[str, str] = {}
+        """The tasks that lack copies, each with the id of its row in lists."""
         self._available: set[str] | None = None
         self._next_full_check = 0.0
         self._chosen: dict[str, set[str]] = {}
@@ -63,8 +64,9 @@ class CopyScheduler:
 
     def problems(self) -> list[str]:
         """Return a message for the status if tasks have fewer copies than they ask for."""
-        names = [name_of(task) for task in map(self._replica.state.tasks.get, islice(self._lacking, MAX_NAMED)) if task]
-        return [message("copy.lacking", n=len(self._lacking), names=names)] if names else []
+        rows = dict.fromkeys(self._lacking.values())
+        names = [name_of(task) for task in map(self._replica.state.tasks.get, islice(rows, MAX_NAMED)) if task]
+        return [message("copy.lacking", n=len(rows), names=names)] if names else []
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -98,7 +100,10 @@ class CopyScheduler:
                 due.update(state.watched)
                 self._chosen.clear()
             self._next_full_check, self._available = now + FULL_CHECK_S, available
-            due.update(state.hidden, self._lacking)
+            due.update(self._lacking)
+            async for task in in_turns(map(state.tasks.get, list(state.hidden))):
+                if task and not task.spec.parent:  # the files of a group stay hidden for good
+                    due.add(task.id)
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             if commands := self._decide(task_ids[start : start + TASKS_PER_STEP], free, leads):
@@ -126,7 +131,7 @@ class CopyScheduler:
         for task_id in task_ids:
             with self._errors.guard(task_id):
                 if (task := state.tasks.get(task_id)) and copy_placement.lacks_copies(task, folders):
-                    self._lacking[task_id] = None
+                    self._lacking[task_id] = task.spec.parent or task_id
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:

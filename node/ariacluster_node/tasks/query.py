@@ -83,7 +83,7 @@ class Scope(NamedTuple):
     def has(self, task: Task) -> bool:
         return self.parent in (None, task.spec.parent) and (self.with_groups or not task.is_group)
 
-    def index(self, state: ClusterState, task_state: TaskState | None = None) -> "SortedDict[int, str]":
+    def ids(self, state: ClusterState, task_state: TaskState | None = None) -> "SortedDict[int, str]":
         """Return the ids by sequence number. For `DOWNLOADS` in any state, they include the groups; `seqs` doesn't."""
         if self.parent is None:
             return state.by_state[task_state] if task_state else state.order
@@ -92,7 +92,7 @@ class Scope(NamedTuple):
 
     def seqs(self, state: ClusterState, task_state: TaskState | None = None) -> list[int]:
         """Return the sequence numbers in ascending order."""
-        found = list(self.index(state, task_state))
+        found = list(self.ids(state, task_state))
         if self == DOWNLOADS and not task_state:
             groups = {group.seq for group in state.all_groups()}
             return list(filterfalse(groups.__contains__, found))
@@ -290,7 +290,7 @@ class TaskQuery:
         state = self._replica.state
         seqs: Sequence[int]
         if selector.by_state_only and len(selector.states) < 2 and (selector.states or selector.scope != DOWNLOADS):
-            seqs = selector.scope.index(state, *selector.states).keys()
+            seqs = selector.scope.ids(state, *selector.states).keys()
         else:
             seqs = await self._seqs(selector, "created")
         total = len(seqs)

@@ -119,6 +119,17 @@ async def failed_file(node: Node, group: Any) -> str:
     return str(await ask(node, "GET", f"/tasks?group={group['id']}&state=failed"))
 
 
+async def test_all_nodes_have_the_folder_once_it_is_settled(cluster: Cluster, source: Source) -> None:
+    a = cluster.nodes[0]
+    group = await source.add(a, copies="all")
+    group = await task_when(
+        a, group, lambda one: one["status"] == "completed" and not one["delivering"], "it is settled"
+    )
+    assert [files_in(Path(place["path"])) for place in group["locations"]] == [TREE] * 3
+    history = await ask(a, "GET", "/history?kind=task_completed")
+    assert [entry["task"] for entry in history if entry["at"] >= group["created_at"]] == [group["id"]]
+
+
 async def test_delivery_and_deletion_leave_no_folders_behind(cluster: Cluster, source: Source) -> None:
     a, b, _ = cluster.nodes
     group = await completed(a, await source.add(a, node=b.name))
