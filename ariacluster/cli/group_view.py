@@ -56,7 +56,8 @@ def _tree_lines(tree: Sequence[TreeEntry]) -> Iterator[Text]:
 
 def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
     """Return a line for each file that differs from the source, then the totals."""
-    lines, totals = [], []
+    lines: list[Text] = []
+    totals = []
     for label, files, style in (
         ("new", changes.new, "green"),
         ("to retry", changes.retried, "cyan"),
