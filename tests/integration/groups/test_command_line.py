@@ -79,7 +79,7 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
 
 async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> None:
     await site.run("add", "-r", site.publish("checked", {"good": "1", "bad": "2"}), "--node", site.node.name, "--wait")
-    await site.run("task", "verify", "checked")
+    assert "2 intact" in (await site.run("task", "verify", "checked")).err
     (site.node.downloads / "checked/bad").write_text("3")
     report = (await site.run("task", "verify", "checked", code=1)).out
     assert "checked/bad" in report and "good" not in report
