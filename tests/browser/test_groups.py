@@ -18,6 +18,7 @@ from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.nodes import Node
+from tests.support.servers.hub import TOKEN, hub
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
@@ -104,6 +105,20 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     await watched.open(f"/tasks?add={server.url}album/")
     await button(page, "List files").click()
     await expect(dialog.locator(".ac-changes > *")).to_have_text([re.compile("^3 not compared")])
+
+
+async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -> None:
+    async with hub("org/llama", {"Q4.gguf": b"4", "Q8.gguf": b"8"}) as served:
+        served.is_gated = True
+        await node.call("PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url})
+        page = await watched.open("/tasks?add=")
+        await page.locator("[name=text]").fill("hf://org/llama")
+        await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("token")
+        await page.get_by_label("Access token").fill(token := TOKEN.removeprefix("Bearer "))
+        await page.get_by_label("Include").fill("*Q4*")
+        assert token not in await page.evaluate("JSON.stringify(localStorage)")
+        await button(page, "Add folder").click()
+        await expect(page.locator(".ac-status-completed", has_text="llama")).to_contain_text("1 file")
 
 
 async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:

@@ -14,6 +14,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.groups.planning import INHERITED, Download, Plan, Planner, bytes_of
@@ -219,7 +220,8 @@ class Groups:
         if node is None:
             return None, ""
         free, size = max(0, node.free), plan.needed_bytes
-        return free, message("group.no_space", size=size, free=free, node=node.view.member.name) if size > free else ""
+        problem = message("group.no_space", size=format_size(size), free=format_size(free), node=node.view.member.name)
+        return free, problem if size > free else ""
 
     def _check_space(self, plan: Plan, force: bool) -> None:
         if not force and (problem := self._space(plan)[1]):

@@ -148,6 +148,7 @@ export default {
   watch: {
     text() {
       this.request += 1;
+      if (this.lacksSpace) this.clearResult();
       clearTimeout(this.timer);
       this.timer = setTimeout(this.checkText, CHECK_DELAY_MS);
       this.saveDraft();
