@@ -20,7 +20,7 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.push import Tab, to_javascript
 from ariacluster_ui.store import Store
 
-Undo = Callable[[], Awaitable[None]]
+Undo = Callable[[], Awaitable[object]]
 
 
 class Layout:

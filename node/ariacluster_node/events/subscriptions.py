@@ -344,7 +344,8 @@ class EventHub:
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
         )
-        speeds: Counter[str] = Counter()
+        # Small files finish before they report a speed, but their group is active all the same.
+        speeds = Counter({group.id: 0 for group in state.all_groups() if group.state is TaskState.DOWNLOADING})
         for task_id, speed in running:
             speeds[task_id] += speed
         return [state.tasks[task_id] for task_id in heapq.nlargest(count, speeds, key=lambda one: (speeds[one], one))]

@@ -56,9 +56,7 @@ def build_one(layout: Layout, ref: str) -> None:
 
     async def refresh() -> None:
         with layout.showing_errors():
-            page = await store.client.page(
-                states=["downloading"], node=node_id, group="*", sort="-speed", limit=MAX_TASKS
-            )
+            page = await store.client.page(states=["downloading"], node=node_id, sort="-speed", limit=MAX_TASKS)
             waits_for = store.nodes[node_id].waits_for if node_id in store.nodes else []
             listed[:] = waits_for or [task.id for task in page.tasks]
             await layout.watch_tasks(listed)

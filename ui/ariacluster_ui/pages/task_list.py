@@ -96,7 +96,7 @@ class TasksPage:
         self._group = group
         self._layout = layout
         self._actions = actions
-        self._query = kind.query({}) | {"group": group}
+        self._query: dict[str, Any] = kind.query({}) | {"group": group}
         self._view_number = 0
         """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
         self._request_count = 0

@@ -59,7 +59,8 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
 def node_task_rows(node: NodeResource, tasks: list[TaskResource], now: float) -> list[dict[str, Any]]:
     """Return the downloads that run on the node. While it drains: those that it waits for, each with the `reason`."""
     if node.drain_until is None:
-        return [short_row(task) for task in tasks if task.status == "downloading" and task.worker_id == node.id]
+        here = (task for task in tasks if task.group or task.worker_id == node.id)
+        return [short_row(task) for task in here if task.status == "downloading"]
     staying = "drain.waits.finish" if node.drain_until.timestamp() > now else "drain.waits.node"
     return [
         short_row(task)

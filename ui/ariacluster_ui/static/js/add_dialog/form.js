@@ -133,6 +133,7 @@ export default {
       return (this.text.trim() || this.count) && !this.uploads.some((file) => file.files.length && !file.wanted.length);
     },
     submitLabel() {
+      if (this.isGroup && this.busy) return t("folder.adding");
       if (this.isFolder) return t(FOLDER_LABELS[this.folderStatus] || "folder.add");
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
     },

@@ -23,7 +23,7 @@ export default {
         <span class="ac-download-progress"><span class="ac-bar"><i :style="{width: r.percent + '%'}"></i></span><span>{{ r.total ? percent(r.percent) + ' ' + t('of', {size: size(r.total)}) : size(r.done) }}</span></span></span>
       <svg class="ac-sparkline" viewBox="0 0 96 24" preserveAspectRatio="none" aria-hidden="true"><path :d="r.line.line"/><path :d="r.line.area"/></svg>
       <span class="ac-download-speed"><b>{{ speed(r.speed) }}</b><small>{{ r.timeLeft }}</small></span>
-      <NodeChip :id="r.node"/>
+      <NodeChip v-if="r.node" :id="r.node"/>
     </a></li>
   </ul>
   <div v-else class="ac-empty"><Icon name="download"/><b>{{ t(state.summary.tasks_total ? 'fastest.idle' : 'fastest.empty') }}</b><p>{{ t(state.summary.tasks_total ? 'fastest.idle_text' : 'fastest.empty_text') }}</p>
