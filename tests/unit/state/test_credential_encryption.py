@@ -75,7 +75,7 @@ async def test_aria2_and_origin_receive_decrypted_secrets(site: FakeSite, node: 
 
 
 async def test_secret_of_another_cluster_is_refused(site: FakeSite, node: SiteNode) -> None:
-    plain = node.credentials.decrypt(node.submissions._spec(CREATE))
+    plain = node.credentials.decrypt(node.submissions.validate(CREATE))
     strange = CredentialStore(lambda: b"another cluster's key")
     spec = strange.encrypt(plain)
     with pytest.raises(InvalidInput, match="encrypted for another cluster"):
