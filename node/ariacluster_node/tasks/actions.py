@@ -1,7 +1,7 @@
 """Show, edit, pause, move, relink and remove tasks and groups. Responses include the caller's own changes."""
 
-from collections import Counter
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 
 import msgspec
