@@ -49,7 +49,7 @@ http {{
         # A small send buffer: what a cut connection had not yet taken is hardly counted as sent.
         listen 127.0.0.1:{port} sndbuf=128k;
         {tls}
-        location /files/ {{ alias "{served}/"; }}
+        location /files/ {{ alias "{served}/"; autoindex on; }}
         location /noranges/ {{ alias "{served}/"; max_ranges 0; }}
         location /slow/ {{ alias "{served}/"; limit_rate $rate; }}
         location /auth/ {{ alias "{served}/"; auth_basic "test"; auth_basic_user_file "{work}/passwords"; }}
