@@ -7,7 +7,7 @@ from ariacluster.domain.task import TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.state import deadline_correction
+from ariacluster_node.state.cluster_commands import check_deadlines
 from ariacluster_node.state.commands import Assign, Command, Move, Refusal, Release
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -74,7 +74,7 @@ class TaskScheduler:
         if not (replica.leads_tasks and replica.knows_time.is_set()):
             return []
         node_timeout = self._node_timeout if state.settings.node_timeout is None else state.settings.node_timeout
-        if rewind := deadline_correction.check(state, now):
+        if rewind := check_deadlines(state, now):
             log.warning("time went back, correcting deadlines", seconds=(state.latest_at - now) // 1000)
             return [rewind]
         return decisions.decide(

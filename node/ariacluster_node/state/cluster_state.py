@@ -243,7 +243,7 @@ class ClusterState:
         self.latest_submit_at = 0
         """Latest submission time (ms), so that queue positions don't go backwards when clocks of nodes differ a little."""
         self.latest_at = 0
-        """Latest time (ms) of any proposal, see `deadline_correction`."""
+        """Latest time (ms) of any proposal, see `check_deadlines`."""
         self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
         self.removed_ids: dict[str, bool] = {}
         """Removed tasks. True is a tombstone: every folder deletes the task's files."""

@@ -652,7 +652,7 @@ class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
 
 
 class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
-    """Correct the deadlines that were set at a later time than that of this proposal; see `deadline_correction`.
+    """Correct the deadlines that were set at a later time than that of this proposal; see `check_deadlines`.
     `longest_delay_ms`: of the cluster's own retries."""
 
     longest_delay_ms: int

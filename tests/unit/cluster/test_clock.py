@@ -3,7 +3,7 @@ import pytest
 
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.clock import CONFIRMATION_S, ClusterClock
-from ariacluster_node.state import deadline_correction
+from ariacluster_node.state.cluster_commands import check_deadlines
 from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.status_report import StatusReport
@@ -119,11 +119,11 @@ async def test_deadlines_from_the_future_are_corrected(retry_after: int) -> None
     scheduled = msgspec.structs.replace(SPEC, not_before=now + 5 * HOUR_MS)
     busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5, retry_after)
     commands = (Submit("s", scheduled), Submit("t", SPEC), Assign("t", 1, me, ""), busy, Drain(me, now + HOUR_MS + 9))
-    assert deadline_correction.check(state, now) is None
+    assert check_deadlines(state, now) is None
     apply(state, Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
-    rewind = deadline_correction.check(state, now)
+    rewind = check_deadlines(state, now)
     assert rewind is not None
     await site.commit(rewind)
     assert {state.tasks["t"].not_before, *(hold.until for hold in state.holds.values())} == {now + retry_after}
     assert (state.tasks["s"].not_before, state.members[me].drain_until) == (scheduled.not_before, now + 9)
-    assert deadline_correction.check(state, now) is None
+    assert check_deadlines(state, now) is None
