@@ -14,7 +14,7 @@ DEFAULT_HUB = "https://huggingface.co"
 _ID = r"(?:(?P<kind>models|datasets|spaces)/)?+(?P<id>\w[\w.-]{0,95}+/\w[\w.-]{0,95}+)"
 _REVISION = r"(?P<revision>refs/(?:pr|convert)/[^/]++|[^/]++)"
 """As in `huggingface_hub`, the slashes of all other revisions must be encoded."""
-_PATH = r"(?:/(?P<path>.*))?"
+_PATH = r"(?:/(?P<path>(?s:.*)))?"
 
 _SHORT = re.compile(rf"(?i:hf)://{_ID}(?:@{_REVISION})?{_PATH}", re.ASCII)
 _PAGE = re.compile(rf"/{_ID}(?:/tree/{_REVISION}{_PATH}|/)?", re.ASCII)

@@ -4,26 +4,25 @@ A pattern is a glob for the whole path in the folder, in which `*` also matches 
 matches a folder matches everything in it. Case matters.
 """
 
-import fnmatch
 import re
-from collections.abc import Callable, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache
 
 from ariacluster.domain.errors import InvalidInput
 
 MAX_CHARS = 16_000
 """Limit of all patterns together, because they are stored in one task."""
 
-MAX_STARS = 200
-"""Each one takes a pass over every path."""
-
+_TOKEN = re.compile(r"\[!?+.[^]]{0,100}]|.", re.DOTALL)
+_RANGE = re.compile(r"(.)(?:-(.))?", re.DOTALL)
 _SPECIAL = re.compile(r"[*?[]")
 
 
 def check(patterns: Iterable[str]) -> None:
-    """Raise `InvalidInput` if the patterns are too long or would take too long to match."""
-    text = " ".join(patterns)
-    if len(text) > MAX_CHARS or text.count("*") > MAX_STARS:
-        raise InvalidInput("group.many_patterns", chars=MAX_CHARS, stars=MAX_STARS, field="include")
+    """Raise `InvalidInput` if the patterns are too long."""
+    if len(" ".join(patterns)) > MAX_CHARS:
+        raise InvalidInput("group.many_patterns", chars=MAX_CHARS, field="include")
 
 
 def escape(path: str) -> str:
@@ -32,13 +31,43 @@ def escape(path: str) -> str:
 
 
 def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
-    """Return a function that tells whether one of the patterns matches a path."""
-    globs = [fnmatch.translate(pattern.removeprefix("./").strip("/") + "/*") for pattern in patterns]
-    match = re.compile("|".join(globs) or "(?!)").match
-    return lambda path: match(f"{path}/") is not None
+    """Return a function that tells whether one of the patterns matches a path.
+
+    `fnmatch` can take the product of both lengths. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which
+    reads a path once: each bit stands for a position in a pattern.
+    """
+    positions: defaultdict[str, int] = defaultdict(int)
+    starts, ends, bit = 0, 0, 1
+    for pattern in patterns:
+        starts |= bit
+        for token in _TOKEN.findall(pattern.removeprefix("./").strip("/") + "/"):
+            positions[token] |= bit
+            bit <<= token != "*"
+        ends |= bit
+        bit <<= 1
+    stars = positions.pop("*", 0) | ends
+    sets = [token for token in positions if len(token) > 1]
+
+    @lru_cache(10_000)
+    def accepting(char: str) -> int:
+        return sum(positions.get(token, 0) for token in {char, "?", *(one for one in sets if _is_in_set(char, one))})
+
+    def matches(path: str) -> bool:
+        reached = starts
+        for char in f"{path}/":
+            if not (reached := (reached & accepting(char)) << 1 | reached & stars):
+                break
+        return bool(reached & ends)
+
+    return matches
 
 
-def selector(include: Iterable[str], exclude: Iterable[str]) -> Callable[[str], bool]:
+def _is_in_set(char: str, token: str) -> bool:
+    ranges = _RANGE.findall(token[1:-1].removeprefix("!"))
+    return any(first <= char <= (last or first) for first, last in ranges) != token.startswith("[!")
+
+
+def selector(include: Collection[str], exclude: Iterable[str]) -> Callable[[str], bool]:
     """Return a function that tells whether a path is included, which all are by default, and not excluded."""
-    is_included, is_excluded = matcher(list(include) or ["*"]), matcher(exclude)
-    return lambda path: is_included(path) and not is_excluded(path)
+    is_included, is_excluded = matcher(include), matcher(exclude)
+    return lambda path: (not include or is_included(path)) and not is_excluded(path)

@@ -29,7 +29,7 @@ _UNIX = re.compile(
     rb"(?:[^\d ]{3,12} +\d\d?|\d\d? [^\d ]{3,12}|\d{4}-\d\d-\d\d) +(?:\d\d?:\d\d(?::\d\d)?|\d{4}) (?P<name>.+)"
 )
 _WINDOWS = re.compile(
-    rb"[-/\d]{8,10} +\d\d?:\d\d(?: ?[AP]M)? +(?:(?P<type><\w+>) +|(?P<size>[\d,]{1,25}) )(?P<name>.+)"
+    rb"[-/\d]{8,10} +\d\d?:\d\d(?: ?[AP]M)? +(?:(?P<type><\w+>) ++|(?P<size>[\d,]{1,25}) )(?P<name>.+)"
 )
 _TOTAL = re.compile(rb"(?:[^\s=]+ [\d.,]+[KMGT]?)?")
 _LINE_BREAK = re.compile(rb"[\r\n\0]")

@@ -109,7 +109,7 @@ async def test_history_has_status_and_end_of_output_but_not_the_command(site: Si
     [report] = await reports(node, await site.add(node, "fails"))
     assert report["kind"] == "task_command_failed"
     for text in (report["text"], to_text(report["text_code"], "de")):
-        assert "status 3" in text.lower() and text.endswith('99999 | 100000 | "the end"')
+        assert "status 3" in text.lower() and text.endswith('99999 | 100000 | "the end").')
     for path in ("/history", "/nodes", "/settings", "/status"):
         assert "private words" not in str(await node.get(path))
 
