@@ -338,7 +338,8 @@ class Aria2Methods:
             return gid_of(task)
         if task.state in FINAL:
             raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
-        await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
+        # The client can't see groups, so it must not make one complete without a file.
+        await self._replica.change(Cancel(task.id) if is_active(task) or task.spec.parent else Remove(task.id))
         return gid_of(task)
 
     async def _pause(self, gid: str) -> str:
