@@ -6,7 +6,7 @@ from collections import Counter
 from sortedcontainers import SortedDict
 
 from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskSpec, TaskState
-from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
+from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, GroupFiles, is_watched
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
 from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
@@ -31,6 +31,7 @@ def check(state: ClusterState) -> None:
     assert state.seeding.keys() == {row.id for row in rows.values() if row.seeding and row.state in DOWNLOADED}
     seeders = {task_id: node for node, task_ids in state.seeders.items() for task_id in task_ids}
     assert seeders == {row.id: row.seeder for row in rows.values() if row.seeder}
+    _check_groups(state)
     _check_assigned(state)
     _check_connections(state)
     _check_queue(state)
@@ -42,10 +43,25 @@ def check(state: ClusterState) -> None:
     assert len(state.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
 
 
+def _check_groups(state: ClusterState) -> None:
+    """Check that the totals of each group equal a recount, and that no group is completed before its files."""
+    assert state.rows.ids == {row.seq: row.id for row in state.tasks.values() if not row.spec.parent}
+    assert state.groups.keys() == {row.group_id for row in state.tasks.values() if row.group_id}
+    for group_id, files in state.groups.items():
+        own, recount = [row for row in state.tasks.values() if row.spec.parent == group_id], GroupFiles()
+        for row in own:
+            recount.add(row)
+        assert vars(files) == vars(recount)
+        assert files.stored == Counter(one.folder for row in own for one in row.copies if one.state is CopyState.STORED)
+        if (group := state.tasks.get(group_id)) and group.state is TaskState.COMPLETED:
+            assert group.is_confirmed and 0 < group.expected_files <= len(own)
+            assert all(row.state is TaskState.COMPLETED for row in own)
+
+
 def _check_assigned(state: ClusterState) -> None:
     by_node: dict[str, list[Task]] = {}
     for row in sorted(state.tasks.values(), key=queue_key):
-        if row.state in ASSIGNED:
+        if row.state in ASSIGNED and not row.is_group:
             assert row.node is not None
             by_node.setdefault(row.node, []).append(row)
     assert state.busy_nodes() == sorted(by_node)
@@ -65,7 +81,7 @@ def _check_assigned(state: ClusterState) -> None:
 def _check_connections(state: ClusterState) -> None:
     open_to: Counter[str] = Counter()
     for row in state.tasks.values():
-        if row.state in ASSIGNED:
+        if row.state in ASSIGNED and not row.is_group:
             for origin in servers(row.spec):
                 open_to[origin] += row.connections or _by_itself(row.spec)
     assert state._connections == dict(open_to), "an unused origin has no entry"
@@ -106,6 +122,7 @@ def derived(state: ClusterState) -> dict[str, object]:
         "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
         "order": dict(state.order),
         "rows": {task_state.value: dict(found) for task_state, found in state.rows.by_state.items()},
+        "groups": {group_id: vars(files) for group_id, files in state.groups.items()},
         "torrents": {info_hash: sorted(ids) for info_hash, ids in state.torrents.items()},
         "watched": sorted(state.watched),
         "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
