@@ -296,17 +296,15 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     uploaded: int = 0
 
 
-class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
     """A file of a task. `index`: as in `GET /tasks/{id}/files/{index}`, from 1. `path`: relative to the download folder;
-    `name`: relative to the task's `dir`. `available`: bytes from the start that are there now. `task`: in a group, the task
-    whose only file this is. Unlike `index`, it stays valid when other files are removed."""
+    `name`: relative to the task's `dir`. `available`: bytes from the start that are there now."""
 
     index: int
     path: str
     name: str
     length: int
     available: int
-    task: str = ""
 
 
 class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -319,7 +319,7 @@ class TaskFiles:
             is_readable = any(copy.state is CopyState.STORED and copy.folder in online for copy in task.copies)
             for index, entry in zip(numbers, await self._entries(task, best.folder), strict=False):
                 file = _file(group, index, entry.path, entry.length, entry.length if is_readable else 0)
-                if budget.admit(file := msgspec.structs.replace(file, task=task.id if len(numbers) == 1 else "")):
+                if budget.admit(file):
                     files.append(file)
         listing = self._listing(group, best.id, [], count, total_bytes)
         listing = msgspec.structs.replace(listing, files=files, complete=is_completed)

@@ -134,10 +134,22 @@ async def test_any_node_serves_and_shares_the_tree(cluster: Cluster, source: Sou
     assert list(await unzip(f"{url}/archive?files=3")) == [files[2]["name"]]
     links = [(await ok(node, "POST", f"{group}/share", {"file": number}))["url"] for number in (0, 1, 3)]
     assert await unzip(links[0]) == tree
-    assert (await node.post(f"/tasks/{files[0]['task']}/move", {"node": node.name}))[0] == 409
-    await ok(node, "DELETE", f"/tasks/{files[0]['task']}")
+    first = (await ok(node, "GET", f"/tasks?group={source.name}"))[0]["id"]
+    assert (await node.post(f"/tasks/{first}/move", {"node": node.name}))[0] == 409
+    await ok(node, "DELETE", f"/tasks/{first}")
     assert [await fetch(link) for link in links[1:]] == [404, b"third"]
     await ok(node, "DELETE", f"{group}/share")
     assert [await fetch(link) for link in links] == [404] * 3
     (holder.downloads / files[2]["path"]).unlink()
     assert await fetch(f"{url}/archive") in (404, 409)
+
+
+async def test_group_does_not_complete_without_a_file_that_an_aria2_client_removed(
+    cluster: Cluster, source: Source
+) -> None:
+    node = cluster.nodes[0]
+    group = await add(node, url=source.url, defaults={"paused": True})
+    gid = (await ok(node, "GET", f"/tasks?group={source.name}"))[0]["id"]
+    await ok(node, "POST", "/jsonrpc", {"jsonrpc": "2.0", "id": 1, "method": "aria2.remove", "params": [gid]})
+    await ok(node, "POST", f"{group}/resume")
+    assert await outcome(node, group) == "canceled"
