@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput, ListingFailed, TooManyTasks
-from ariacluster.domain.task import Task, TaskSpec, name_of_url, spec_size
+from ariacluster.domain.task import Task, TaskSpec, TaskState, name_of_url, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S, MAX_NAMED_PATHS, Changes, Paths
-from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster_node.files.copy_placement import repair_command
 from ariacluster_node.files.task_files import TaskFiles
@@ -21,13 +21,14 @@ from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.comparison import file_spec, has_changed
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.state.commands import Command, Retry
+from ariacluster_node.state.cluster_state import INACTIVE
+from ariacluster_node.state.commands import Command, Remove, Retry
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_commands import MAX_SPEC_BYTES, MAX_TASKS
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns, run_all
-from ariacluster_node.system.credential_detection import redact_url
+from ariacluster_node.system.credential_detection import redact_url, secret_fields
 from ariacluster_node.tasks.submit import Submissions, check_expanded
 
 INHERITED = ("priority", "tags", "prefer_tags", "node", "deliver_to", "copies", "max_attempts", "not_before")
@@ -45,11 +46,14 @@ class Download(NamedTuple):
 @dataclass(kw_only=True)
 class Plan:
     """The changes to the group `id`, which is `known` unless it is new. `spec`: as it will be, with decrypted secrets.
-    `replaces`: changed files are downloaded again. `local_servers`: see `Job`. The lists of entries are those of `Changes`."""
+    `patch` and `login`: the edit that a known group gets first. `replaces`: changed files are downloaded again.
+    `local_servers`: see `Job`. The lists of entries are those of `Changes`."""
 
     id: str
     known: Task | None
     spec: TaskSpec
+    patch: TaskPatch = field(default_factory=TaskPatch)
+    login: str = ""
     replaces: bool = False
     local_servers: tuple[str, ...] = ()
     listing_id: str = ""
@@ -102,19 +106,19 @@ class Planner:
     task_files: TaskFiles
     origin_probe: OriginProbe
 
-    async def add_listing(self, plan: Plan, listing: Listing) -> None:
-        """Plan the selected files of a folder, and those that the group already has. Raises `ListingFailed`."""
+    async def add_listing(self, plan: Plan, listing: Listing, *, is_sync: bool = False) -> None:
+        """Plan the selected files of a folder; for a sync also those of earlier requests. Raises `ListingFailed`."""
         assert plan.spec.group is not None
-        is_selected, prefix = (
-            path_patterns.selector(plan.spec.group.include, plan.spec.group.exclude),
-            f"{plan.spec.path}/",
-        )
+        is_selected = path_patterns.selector(plan.spec.group.include, plan.spec.group.exclude)
+        is_excluded, prefix = path_patterns.matcher(plan.spec.group.exclude), f"{plan.spec.path}/"
         tasks = {task.spec.path.removeprefix(prefix): task async for task in in_turns(await self._tasks_of(plan))}
         undecided: list[tuple[Task, Entry]] = []
         async for entry in in_turns(listing.entries):
             if is_wanted := is_selected(entry.path):
                 plan.selected.append(entry)
-            if task := tasks.pop(entry.path, None):
+            task = tasks.get(entry.path)
+            if task and (is_wanted or is_sync or task.state is TaskState.FAILED) and not is_excluded(entry.path):
+                del tasks[entry.path]
                 if (is_changed := has_changed(task, entry)) is None and task.result:
                     undecided.append((task, entry))
                 else:
@@ -125,6 +129,11 @@ class Planner:
         plan.gone = [
             Entry(path=path, url="", size=tasks[path].size) async for path in in_turns(tasks) if is_selected(path)
         ]
+        # A missing file that is gone or no longer wanted would keep the group from ever completing.
+        folders = folders_of(self.replica.state.members)
+        async for task in in_turns(tasks.values() if plan.selected else ()):
+            if isinstance(repair_command(task, folders), Retry):
+                plan.repairs.append(Remove(task.id))
         left = iter(undecided)
         try:
             async with asyncio.timeout(LISTING_TIMEOUT_S):
@@ -156,7 +165,13 @@ class Planner:
             seen.add(key)
             entry = Entry(path=f"{folder}/{spec.out or name_of_url(redact_url(spec.urls[0]))}".lstrip("/"), url="")
             plan.selected.append(entry)
-            if task := tasks.get(key):
+            task = tasks.get(key)
+            if task and task.state in INACTIVE and not task.result and secret_fields(replace(spec, urls=())):
+                plan.retried.append(entry)
+                edited = self.submissions.patched(task, plan.patch)
+                renewed = replace(edited, headers=spec.headers, options=spec.options)
+                plan.repairs.append(Retry(task.id, renewed, spec_hash(edited)))
+            elif task:
                 self._add_known(plan, task, entry, False)
             else:
                 self._add_new(plan, entry, Download(replace(spec, parent=plan.id, **inherited), paused=create.paused))
@@ -200,9 +215,10 @@ class Planner:
         else:
             plan.unchanged_count += 1
             return
-        # A download takes the current link, which may have a new password or commit.
+        # A download takes the current link, which may have a new password or commit. A local one needs a permission for it.
         spec = self._stored(plan, entry) if entry.url else task.spec
-        if (is_changed and plan.replaces) if has_file else (is_changed or spec.urls != task.spec.urls):
+        is_outdated = is_changed or spec.urls != task.spec.urls or plan.local_servers
+        if (is_changed and plan.replaces) if has_file else is_outdated:
             plan.downloads.append(Download(spec, task.id))
         elif repair:
             plan.repairs.append(repair)

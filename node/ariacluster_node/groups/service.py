@@ -1,14 +1,15 @@
 """Preview, add and synchronize groups."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from secrets import token_hex
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
 from ariacluster.domain import folder_links, path_patterns, task_validation
-from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput, NotEnoughSpace, by_code
+from ariacluster.domain.errors import AriaClusterError, Conflict, Duplicate, InvalidInput, NotEnoughSpace, by_code
 from ariacluster.domain.task import GroupSpec, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, to_text
@@ -28,6 +29,7 @@ from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
 from ariacluster_node.state.group_commands import has_all_tasks, refuse_submit
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.credential_detection import added_secrets, has_same_route
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions
@@ -63,6 +65,7 @@ class Groups:
     localhost_links: LocalhostLinks | None
     default_hub: str
     _listings: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
+    _list_locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
         """Return what `add` would do."""
@@ -90,12 +93,18 @@ class Groups:
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
         """Add a group, or synchronize the one with this link. Committed when this returns. Raises `NotEnoughSpace`."""
-        plan = await self._plan(request, by_owner)
+        # A script may add the links of a list in parallel, and each request would fence off the others.
+        async with self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext():
+            return await self._add(request, await self._plan(request, by_owner))
+
+    async def _add(self, request: GroupCreate, plan: Plan) -> GroupResult:
         if not plan.selected:
             raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
         self._check_space(plan, request.defaults.force)
-        if plan.known and self.submissions.patched(plan.known, patch := _patch_of(request)) != plan.known.spec:
-            await self.task_actions.edit(plan.id, patch)
+        if plan.known and (plan.patch != TaskPatch() or plan.login):
+            if not has_same_route(plan.known.spec, self.task_actions.find(plan.id).spec):
+                raise Conflict("group.changed")
+            await self.task_actions.edit(plan.id, plan.patch, plan.login)
         await self._commit(plan, paused=request.defaults.paused)
         self._listings.pop(plan.listing_id, None)
         return GroupResult(task=self.task_actions.show(plan.id), created=plan.known is None, changes=plan.changes())
@@ -110,7 +119,7 @@ class Groups:
         plan.local_servers = self.localhost_links.servers_of(group) if self.localhost_links else ()
         listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers)
         plan.spec = _with_listing(plan.spec, listing)
-        await self.planner.add_listing(plan, listing)
+        await self.planner.add_listing(plan, listing, is_sync=True)
         if not request.dry_run:
             self._check_space(plan, request.force)
             await self._commit(plan, paused=False)
@@ -135,15 +144,25 @@ class Groups:
     # -- planning -----------------------------------------------------------------------------------------------
 
     async def _plan(self, request: GroupCreate, by_owner: bool) -> Plan:
-        spec = self._validate(request)
+        spec, patch = self._validate(request), _patch_of(request)
+        login = (split(spec.urls[0]).login or "") if spec.urls else ""
         if known := self._find(spec):
-            stored = self.credentials.decrypt(self.submissions.patched(known, _patch_of(request)))
-            has_new_login = any(split(url).login for url in spec.urls)
-            spec = replace(stored, urls=spec.urls if has_new_login else stored.urls, group=spec.group)
+            stored = self.credentials.decrypt(self.submissions.patched(known, patch, login))
+            # The user may not even know of the group, which anybody can have added with a proxy.
+            if added_secrets(self.credentials.decrypt(known.spec), spec) and not has_same_route(spec, stored):
+                raise InvalidInput("group.other_route", id=known.id, field="options")
+            spec = replace(stored, group=spec.group)
         else:
             spec = with_defaults(spec, self.replica.state)
             spec = replace(spec, deliver_to=spec.deliver_to or spec.node or self._default_target())
-        plan = Plan(id=known.id if known else token_hex(8), known=known, spec=spec, replaces=request.replace)
+        plan = Plan(
+            id=known.id if known else token_hex(8),
+            known=known,
+            spec=spec,
+            patch=patch,
+            login=login,
+            replaces=request.replace,
+        )
         if request.text is not None:
             self._check_group(plan)
             await self.planner.add_links(plan, request.text, request.defaults)
@@ -236,7 +255,7 @@ class Groups:
             await self.replica.change(submit)
         else:
             attempt, group = plan.known.attempt + 1, self.task_actions.find(plan.id)
-            if group.spec != (spec := replace(group.spec, urls=submit.spec.urls, group=submit.spec.group)):
+            if group.spec != (spec := replace(group.spec, group=submit.spec.group)):
                 await self.replica.change(Edit(plan.id, spec, spec_hash(group.spec)))
             if not (plan.downloads or plan.repairs) and has_all_tasks(group, self.replica.state.groups[plan.id]):
                 return

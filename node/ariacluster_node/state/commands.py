@@ -306,7 +306,7 @@ class ReplaceFile(msgspec.Struct, frozen=True, tag="replace_file"):
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
     """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change, and its
-    options while it seeds.
+    options while it seeds. The links of a listed file may get another login.
 
     `expected_hash`: `task.spec_hash` of the spec that the change is based on, so that concurrent changes are not lost.
     `size`: new size in bytes, 0 if unknown, None if unchanged.

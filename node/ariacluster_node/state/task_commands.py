@@ -57,6 +57,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.delivery_rules import with_defaults
+from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.origin_servers import hash_links, origins_of
@@ -362,7 +363,8 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
     if old == new:
         return None
-    if spec_hash(old) != command.expected_hash or old.urls != new.urls:
+    has_same_links = identities(old) == identities(new) if old.listed else old.urls == new.urls
+    if spec_hash(old) != command.expected_hash or not has_same_links:
         return Refusal("conflict", message("refused.edited", id=command.task))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))

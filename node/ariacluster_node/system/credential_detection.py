@@ -257,6 +257,11 @@ def with_links(spec: TaskSpec, urls: Sequence[str]) -> TaskSpec:
     return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=options)
 
 
+def with_login(url: str, login: str) -> str:
+    """Return the link with this `user:password` in place of its own."""
+    return _LOGIN.sub(r"\1", url).replace("//", f"//{login}@", 1)
+
+
 def with_trusted_hosts(spec: TaskSpec, hosts: Sequence[str], login: TaskSpec) -> TaskSpec:
     """Return the spec with these trusted hosts, and with the options and headers of `login` in place of all secrets that such
     hosts get. Raises like `check_inherited`."""
@@ -308,11 +313,16 @@ def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
     """
     if has_same_route(old, new):
         return
-    names = {name for name, _ in set(_secrets_of(new)) - set(_secrets_of(entered))}
+    names = added_secrets(entered, new)
     if new.document is not None and new.document.has_secrets:
         names.add(f"links in the {new.document.kind}")
     if names:
         raise InvalidInput("input.exposed_secrets", secrets=", ".join(sorted(names)), field="options")
+
+
+def added_secrets(old: TaskSpec, new: TaskSpec) -> set[str]:
+    """Return the names of the secrets that only `new` has."""
+    return {name for name, _ in set(_secrets_of(new)) - set(_secrets_of(old))}
 
 
 def has_same_route(old: TaskSpec, new: TaskSpec) -> bool:

@@ -65,10 +65,10 @@ class TaskActions:
         self._groups = groups
         self._clock = clock
 
-    async def edit(self, task_id: str, patch: TaskPatch) -> TaskResource:
-        """Change a task's settings. Fields missing in the patch stay as they are."""
+    async def edit(self, task_id: str, patch: TaskPatch, login: str = "") -> TaskResource:
+        """Change a task's settings. Fields missing in the patch stay as they are. `login`: for the links of a group."""
         task = self.find(task_id)
-        await (self._groups if task.is_group else self._submissions).edit(task.id, patch)
+        await (self._groups if task.is_group else self._submissions).edit(task.id, patch, login=login)
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:

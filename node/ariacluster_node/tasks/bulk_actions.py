@@ -7,7 +7,7 @@ from itertools import islice, repeat
 
 import msgspec
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, by_code
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, by_code
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
@@ -26,6 +26,9 @@ COMMANDS: dict[str, Callable[[str], Command]] = {
     "delete": partial(Remove, data=True),
 }
 """Actions that are a single command. The others check each task first."""
+
+DESTRUCTIVE = ("cancel", "remove", "delete")
+"""Actions that refuse a group if only some of its files match."""
 
 MAX_AT_ONCE = 64
 """Tasks that are moved or edited at a time."""
@@ -60,13 +63,20 @@ class BulkActions:
             raise InvalidInput("request.no_filter", field="matching")
         run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
         done: list[str] = []
-        refused: list[BatchItem] = []
-        refused_count = 0
         found = await self._task_query.matching(selector)
+        groups = self._replica.state.groups.keys() & found if request.action in DESTRUCTIVE else set()
+        spared = {one for one in groups if await self._task_query.matches_in_part(selector, one)}
+        found, refused_count = [one for one in found if one not in spared], len(spared)
+        refused = [
+            BatchItem(id=one, problem=problem_of(Conflict("group.partial_match", id=one)))
+            for one in sorted(spared)[:MAX_REPORTED]
+        ]
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
         freed_bytes = (await self._task_actions.stored_sizes(found)).total() if request.action == "delete" else 0
         if request.dry_run:
-            return BulkResult(done_count=len(found), refused_count=0, done=[], refused=[], freed_bytes=freed_bytes)
+            return BulkResult(
+                done_count=len(found), refused_count=refused_count, done=[], refused=refused, freed_bytes=freed_bytes
+            )
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
             for task_id, refusal in zip(chunk, await run(chunk), strict=True):

@@ -13,7 +13,17 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidTransition, NoQuorum, TaskNotFound
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FINAL, TRANSITIONS, CopyJob, Task, TaskState, name_of, spec_hash
+from ariacluster.domain.task import (
+    FINAL,
+    TRANSITIONS,
+    CopyJob,
+    CopyState,
+    Task,
+    TaskSpec,
+    TaskState,
+    name_of,
+    spec_hash,
+)
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster_node.files.copy_placement import folder_to_leave, repair_command
 from ariacluster_node.state.cluster_state import INACTIVE
@@ -36,6 +46,7 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.group_commands import INTERRUPTED, destinations_of, has_all_tasks, is_whole
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish, in_turns
+from ariacluster_node.system.credential_detection import LOGIN_OPTIONS, has_same_route, is_trusted
 from ariacluster_node.tasks.fan_out import fan_out
 from ariacluster_node.tasks.submit import Submissions
 
@@ -43,6 +54,8 @@ POLL_S = 0.1
 
 MAX_OPEN_S = 600.0
 """Seconds that an action waits for files that are being added. If their node has crashed, the group fails much sooner."""
+
+_PRIVATE_OPTIONS = LOGIN_OPTIONS | {"header", "referer"}
 
 _Commands = Callable[[Task], Iterable[Command]]
 
@@ -62,6 +75,8 @@ class GroupActions:
         """Run the action on the files that it applies to. Raises `InvalidTransition` if there are none."""
 
         async def run(group: Task) -> None:
+            if action == "cancel" and await self._move_back(group):
+                return
             work = (
                 self._retry(group) if action == "retry" else self._for_files(group, partial(_commands, action, group))
             )
@@ -70,15 +85,16 @@ class GroupActions:
 
         await self._in_order(group_id, run)
 
-    async def edit(self, group_id: str, patch: TaskPatch) -> None:
+    async def edit(self, group_id: str, patch: TaskPatch, *, login: str = "") -> None:
         """Change the group, from which later files inherit, and all its files."""
 
         async def run(group: Task) -> None:
             # The later links of a list may lead anywhere, so it keeps no secrets for them.
             await self._submissions.edit(
-                group.id, patch if group.spec.urls else replace(patch, headers=UNSET, options=UNSET)
+                group.id, patch if group.spec.urls else replace(patch, headers=UNSET, options=UNSET), login=login
             )
-            await self._for_files(group, partial(self._edits, replace(patch, dir=UNSET, out=UNSET, checksum=UNSET)))
+            for_files = replace(patch, dir=UNSET, out=UNSET, checksum=UNSET)
+            await self._for_files(group, partial(self._edits, self._find(group.id).spec, for_files, login=login))
 
         await self._in_order(group_id, run)
 
@@ -93,26 +109,9 @@ class GroupActions:
     async def move(self, group_id: str, target: Member, source: Member | None) -> None:
         """Move the folder from `source`, by default from the node that it is delivered to. The delivery moves with it, so that
         unfinished and later files follow."""
-
-        async def run(group: Task) -> None:
-            old = self._folder_to_leave(group, target, source)
-            is_redirected = destinations_of(self._replica.state, group) in ([old], [target.folder])
-            patch = TaskPatch(deliver_to=target.id)
-
-            def commands(task: Task) -> Iterator[Command]:
-                if is_redirected:
-                    yield from self._edits(patch, task)
-                if (copy := task.copy_in(old)) and task.state not in INACTIVE:
-                    if copy.job:  # an earlier move is still on its way there
-                        yield CancelCopy(task.id, old, copy.job)
-                    left = copy.replaces if copy.replaces not in ("", target.folder) else old
-                    yield WantCopy(task.id, target.folder, CopyJob.USER, left)
-
-            if is_redirected:
-                await self._submissions.edit(group.id, patch)
-            await self._for_files(group, commands)
-
-        await self._in_order(group_id, run)
+        await self._in_order(
+            group_id, lambda group: self._move(group, self._folder_to_leave(group, target, source), target)
+        )
 
     async def remove(self, group_id: str, *, data: bool) -> None:
         """Remove the group and the tasks of its files, with `data` also the files."""
@@ -164,6 +163,35 @@ class GroupActions:
             raise error
         return done
 
+    async def _move(self, group: Task, old: str, target: Member) -> None:
+        is_redirected = destinations_of(self._replica.state, group) in ([old], [target.folder])
+        patch = TaskPatch(deliver_to=target.id)
+
+        def commands(task: Task) -> Iterator[Command]:
+            if is_redirected:
+                yield from self._edits(group.spec, patch, task)
+            if (copy := task.copy_in(old)) and task.state not in INACTIVE:
+                if copy.job:  # an earlier move is still on its way there
+                    yield CancelCopy(task.id, old, copy.job)
+                left = copy.replaces if copy.replaces not in ("", target.folder) else old
+                yield WantCopy(task.id, target.folder, CopyJob.USER, left)
+
+        if is_redirected:
+            await self._submissions.edit(group.id, patch)
+        await self._for_files(group, commands)
+
+    async def _move_back(self, group: Task) -> bool:
+        """Undo the move of a downloaded group, if one is running. Only stopping it would leave a part on each node."""
+        state = self._replica.state
+        files, folders = state.groups[group.id], folders_of(state.members)
+        is_downloaded = files.states[TaskState.COMPLETED] == len(files.ids)
+        async for task in in_turns(map(state.tasks.get, state.file_ids(group.id) if is_downloaded else ())):
+            for copy in task.copies if task else ():
+                if copy.state is CopyState.WANTED and copy.replaces in folders:
+                    await self._move(group, copy.folder, folders[copy.replaces].keeper(group))
+                    return True
+        return False
+
     async def _retry(self, group: Task) -> int:
         if group.reason == INTERRUPTED:  # only a listing can tell which files it lacks
             raise InvalidTransition(INTERRUPTED)
@@ -184,8 +212,13 @@ class GroupActions:
             await self._replica.change(CloseGroup(group.id, attempt, 1))
         return done
 
-    def _edits(self, patch: TaskPatch, task: Task) -> Iterator[Command]:
-        if (spec := self._submissions.patched(task, patch)) != task.spec:
+    def _edits(self, group: TaskSpec, patch: TaskPatch, task: Task, login: str = "") -> Iterator[Command]:
+        spec = self._submissions.patched(task, patch, login)
+        # A redirect or any user may have given this file another server or proxy than the secrets are meant for.
+        if group.urls and not (has_same_route(group, spec) and all(is_trusted(url, group.urls) for url in spec.urls)):
+            options = {name: value for name, value in (patch.options or {}).items() if name not in _PRIVATE_OPTIONS}
+            spec = self._submissions.patched(task, replace(patch, headers=UNSET, options=options))
+        if spec != task.spec:
             yield Edit(task.id, spec, spec_hash(task.spec))
 
     def _folder_to_leave(self, group: Task, target: Member, source: Member | None) -> str:
@@ -221,7 +254,6 @@ def _commands(action: str, group: Task, task: Task) -> Iterator[Command]:
         case "cancel" if task.state not in FINAL:
             yield Cancel(task.id)
         case "cancel" if group.state is TaskState.COMPLETED:
-            # A move goes on, because stopping it would leave a part of the folder on each node.
             copies = (copy for copy in task.copies if copy.job is CopyJob.USER and not copy.replaces)
             yield from (CancelCopy(task.id, copy.folder, copy.job) for copy in copies)
         case "verify" if task.result:

@@ -257,6 +257,19 @@ class TaskQuery:
         order = self._replica.state.order
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
 
+    async def matches_in_part(self, selector: TaskSelector, task_id: str) -> bool:
+        """Return whether a matching task is a group that is only found because of some of its files."""
+        state = self._replica.state
+        if selector.ids or not ((group := state.tasks.get(task_id)) and (files := state.groups.get(task_id))):
+            return False
+        folders = (one.folder for one in (selector.node, selector.files) if one and one.folder)
+        if any(files.kept.get(folder) != len(files.ids) for folder in folders):
+            return True
+        if all(word in search_text(group) for word in selector.q.split()):
+            return False
+        seqs = list(files.ids)
+        return await self._filter(TaskSelector(q=selector.q, scope=Scope(task_id)), seqs) != seqs
+
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
         """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
         fewer if they exceed the budget of a response.

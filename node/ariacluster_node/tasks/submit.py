@@ -44,6 +44,7 @@ from ariacluster_node.system.credential_detection import (
     check_inherited,
     restore_headers,
     with_links,
+    with_login,
     with_trusted_hosts,
 )
 from ariacluster_node.system.response_budget import ResponseBudget
@@ -168,13 +169,13 @@ class Submissions:
         results = [msgspec.structs.replace(item, skipped=skipped.get(item.line, [])) for item in result.results]
         return _within_budget(msgspec.structs.replace(result, results=results))
 
-    async def edit(self, task_id: str, patch: TaskPatch, paths: ClientPaths | None = None) -> None:
+    async def edit(self, task_id: str, patch: TaskPatch, paths: ClientPaths | None = None, *, login: str = "") -> None:
         """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
         for tries_left in reversed(range(EDIT_ATTEMPTS)):
             task = self._replica.state.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
-            spec = self.patched(task, patch)
+            spec = self.patched(task, patch, login)
             if task.spec.parent:
                 _check_unchanged(task.spec, spec, ("deliver_to", "copies"), "group.file_field")
             if spelled := paths or _valid_paths(task.spec, spec):
@@ -342,8 +343,8 @@ class Submissions:
             check_inherited(spec, self.request_of(source), entered)
         return self._credentials.encrypt(spec)
 
-    def patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
-        """Return the spec that an edit would give the task. Raises `InvalidInput`."""
+    def patched(self, task: Task, patch: TaskPatch, login: str = "") -> TaskSpec:
+        """Return the spec that an edit would give the task. `login`: a new one for its links. Raises `InvalidInput`."""
         old = self._credentials.decrypt(task.spec)
         options: dict[str, Any] = {name: getattr(old, name) for name in SPEC_FIELDS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
@@ -376,18 +377,19 @@ class Submissions:
             check_target(spec.deliver_to, self._replica.state.members.values())
         spec = msgspec.structs.replace(
             spec,
-            urls=old.urls,
+            urls=tuple(with_login(url, login) for url in old.urls) if login else old.urls,
             document=old.document,
             from_rpc=old.from_rpc,
             group=old.group,
             parent=old.parent,
         )
         entered = TaskSpec(
-            urls=(),
+            urls=(f"//{login}@",),
             headers=() if patch.headers is UNSET else tuple(patch.headers),
             options={key: value for key, value in spec.options.items() if key in (patch.options or ())},
         )
-        return msgspec.structs.replace(self._encrypt(spec, task, entered), urls=task.spec.urls)
+        stored = self._encrypt(spec, task, entered)
+        return stored if login else msgspec.structs.replace(stored, urls=task.spec.urls)
 
     async def _size_of(self, new: TaskSpec, task: Task) -> int | None:
         """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""

@@ -18,7 +18,7 @@ from ariacluster.domain.task import (
     Result,
     TaskSpec,
 )
-from ariacluster.protocol.requests import TaskFilter
+from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster.protocol.resources import NamedId, TaskResource
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.aria2_rpc import task_lists
@@ -217,3 +217,27 @@ async def test_subscribers_get_the_progress_of_a_group() -> None:
             summary, changes = (json.loads(frame.json) for frame in await subscription.next(0))
             for tasks in (summary["top"], changes["tasks"]):
                 assert [(task["id"], task["download_speed"]) for task in tasks] == [(GROUP, 5 * len(running))]
+
+
+@pytest.mark.parametrize(
+    ("fields", "done"),
+    [({"q": "first"}, 0), ({"node": "m"}, 0), ({"stored_on": "n"}, 0), ({"q": "set"}, 1), ({"q": ".iso"}, 1)],
+)
+async def test_bulk_delete_refuses_a_group_that_matches_in_part(fields: dict[str, Any], done: int) -> None:
+    site = await site_with_group()
+    await site.commit(*download(X), *download(Y, node=N))
+    for dry_run in (True, False):
+        request = BulkRequest(action="delete", matching=TaskFilter(**fields), dry_run=dry_run)
+        result = await site.leader().services.bulk_actions.run_action(request)
+        assert (result.done_count, result.refused_count, result.freed_bytes) == (done, 1 - done, 200 * done)
+    assert len(await names(site)) == 2 - done
+
+
+async def test_cancel_takes_a_move_back() -> None:
+    site = await site_with_group()
+    await site.commit(*download(X, Y))
+    node = site.leader()
+    await node.task_actions.move(GROUP, node.replica.state.members[N])
+    await node.task_actions.run_action("cancel", GROUP)
+    assert {node.task(one).spec.deliver_to for one in (GROUP, X, Y)} == {M}
+    assert [copy.folder for copy in node.task(X).copies] == [M]
