@@ -76,7 +76,7 @@ def is_page(
         return False
     if extension in ("xls", "doc") and _OFFICE_EXPORT.search(head) and expected_size in (0, size):
         return False
-    has_tags, is_error = bool(_HTML.match(head)), bool(_API_ERROR.match(head))
+    has_tags, is_error = begins_with_tag(head), bool(_API_ERROR.match(head))
     if is_binary(name):
         if size < PAGE_BYTES and (has_tags or is_error or 0 < size < expected_size // 10):
             return True
@@ -87,6 +87,14 @@ def is_page(
         may_have_tags = extension in _TEXT_EXTENSIONS or head.startswith(b"<?xml")
         return has_tags or is_message or (not may_have_tags and bool(_SOME_HTML.search(head)))
     return is_message and is_error and media_type in OTHER_TEXT
+
+
+def begins_with_tag(head: bytes) -> bool:
+    return _HTML.match(head[:MESSAGE_BYTES]) is not None
+
+
+def names_page(name: str) -> bool:
+    return ".htm" in name.lower() or extension_of(name) in _PAGE_EXTENSIONS - {""}
 
 
 def is_index(media_type: str, head: bytes) -> bool:

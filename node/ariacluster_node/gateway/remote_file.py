@@ -20,7 +20,7 @@ from ariacluster.domain.file_names import (
 from ariacluster.domain.file_types import is_binary, is_compressed
 from ariacluster.domain.task import FailureKind, Listed, name_of_url
 from ariacluster.domain.task_validation import METALINKS
-from ariacluster.domain.url_parser import has_token, split
+from ariacluster.domain.url_parser import decoded, has_token, split
 from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
@@ -423,19 +423,12 @@ class RemoteFile:
             is_placeholder = error_pages.replaces(self.name, size, seen.media_type, seen.size, redirected=is_redirected)
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
                 raise self._got_page(response, seen)
-        elif is_page and not self._may_be_file(seen, is_redirected=response.url != mirror.link):
+        elif self._spec.has_checksum or self._spec.listed_size is not None or 0 < seen.size == self._spec.metalink_size:
+            return
+        elif _replaces_listed(mirror.link, response, seen, is_page=is_page) if self._spec.listed else is_page:
             if self._spec.in_metalink:
                 raise self._got_page(response, seen)  # another mirror may have the file
             self.page = error_pages.summary_of(response.head, seen.media_type)
-
-    def _may_be_file(self, seen: Version, *, is_redirected: bool) -> bool:
-        """Return whether a first response is accepted although it looks like a page."""
-        spec = self._spec
-        if spec.has_checksum or spec.listed_size is not None or 0 < seen.size == spec.metalink_size:
-            return True
-        # A folder may have any content under any name, but its server takes the media type from that name.
-        is_unexpected = seen.media_type in error_pages.HTML and ".htm" not in spec.name.lower()
-        return spec.listed is not None and not (is_unexpected and (is_redirected or is_binary(spec.name)))
 
     def _got_page(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)
@@ -573,3 +566,15 @@ def _ways_to(mirror: Mirror) -> Iterator[tuple[str, int]]:
         yield mirror.address, 0
     usual = 0 if mirror.signs_ranges else mirror.redirects
     yield from (("", usual), ("", usual), ("", 0), ("", 0))
+
+
+def _replaces_listed(link: str, response: Response, seen: Version, *, is_page: bool) -> bool:
+    """Return whether a response is a page in place of a folder's file, such as a login or the index of a subfolder."""
+    # A folder may have any content under any name, but its server takes the media type from that name.
+    if seen.media_type not in error_pages.HTML or not (is_page or error_pages.begins_with_tag(response.head)):
+        return False
+    name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, response.url))
+    if final not in (name, name.removesuffix(".html")):  # some servers hide this extension
+        return True
+    is_static = seen.etag or seen.last_modified
+    return not error_pages.names_page(name) and (is_binary(name) or not is_static)

@@ -166,6 +166,9 @@ async def test_file_that_contradicts_its_listing_fails(node: Node) -> None:
         "emptied": Response(),
         "filled": Response(body=b"1"),
         "unsized.txt": redirect("/login"),
+        "unsized.html": redirect("/login"),
+        "subfolder": redirect("/d/subfolder/"),
+        "generated": Response(200, HTML, PAGE),
     }
     async with scripted(folder(files, sizes)) as server:
         failed = await errors(node, group := await add(node, f"{server.url}/d/", "failed", name="wrong"))
