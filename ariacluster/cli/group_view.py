@@ -54,6 +54,12 @@ def _tree_lines(tree: Sequence[TreeEntry]) -> Iterator[Text]:
         yield line
 
 
+def note_renamed(output: Output, changes: Changes) -> None:
+    if count := changes.renamed.count:
+        paths = ", ".join(changes.renamed.paths) + (", …" if count > len(changes.renamed.paths) else "")
+        output.say(f"Not all names on the server can be used. Renaming {plural(count, 'file')} to: {paths}")
+
+
 def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
     """Return a line for each file that differs from the source, then the totals."""
     lines: list[Text] = []

@@ -11,12 +11,14 @@ SOURCE = "huggingface"
 
 DEFAULT_HUB = "https://huggingface.co"
 
-_ID = r"(?:(?P<kind>models|datasets|spaces)/)?+(?P<id>\w[\w.-]{0,95}+/\w[\w.-]{0,95}+)"
+_KIND, _NAME = r"(?:(?P<kind>models|datasets|spaces)/)?+", r"\w[\w.-]{0,95}+"
+_ID = rf"{_KIND}(?P<id>{_NAME}/{_NAME}|(?(kind){_NAME}(?=/tree/)|(?!)))"
+"""An old name such as `gpt2` has no organization. It must follow its kind, or a mirror's path could be taken for one."""
 _REVISION = r"(?P<revision>refs/(?:pr|convert)/[^/]++|[^/]++)"
 """As in `huggingface_hub`, the slashes of all other revisions must be encoded."""
 _PATH = r"(?:/(?P<path>(?s:.*)))?"
 
-_SHORT = re.compile(rf"(?i:hf)://{_ID}(?:@{_REVISION})?{_PATH}", re.ASCII)
+_SHORT = re.compile(rf"(?i:hf)://{_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))(?:@{_REVISION})?{_PATH}", re.ASCII)
 _PAGE = re.compile(rf"/{_ID}(?:/tree/{_REVISION}{_PATH}|/)?", re.ASCII)
 _ADDRESS = re.compile(rf"(?P<hub>https?://[^/]++.*?)/{_ID}/tree/{_REVISION}{_PATH}", re.ASCII)
 
@@ -35,7 +37,8 @@ class HubFolder(NamedTuple):
 
     def link(self, view: str) -> str:
         """Return the address of its page (`tree`) or content (`resolve`)."""
-        return self._address("" if self.kind == "models" else f"/{self.kind}", view)
+        needs_kind = self.kind != "models" or (view == "tree" and "/" not in self.id)
+        return self._address(f"/{self.kind}" if needs_kind else "", view)
 
     def api_link(self, view: str) -> str:
         return self._address(f"/api/{self.kind}", view)

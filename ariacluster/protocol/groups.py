@@ -58,12 +58,14 @@ class Paths(msgspec.Struct, frozen=True, kw_only=True):
 class Changes(msgspec.Struct, frozen=True, kw_only=True):
     """How the source differs from a group. `new` files are downloaded, and so are `retried` ones, which have failed or are
     missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay.
+    `renamed`: those of the new files whose path at the source can't be used, by the path that they get.
     `unverified_count`: those of the unchanged files for which the server gave no checksum, date or ETag to compare."""
 
     new: Paths = Paths()
     retried: Paths = Paths()
     changed: Paths = Paths()
     gone: Paths = Paths()
+    renamed: Paths = Paths()
     unchanged_count: int = 0
     unverified_count: int = 0
 

@@ -10,7 +10,7 @@ from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task as task_commands
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, listing_spinner
+from ariacluster.cli.group_view import change_lines, listing_spinner, note_renamed
 from ariacluster.cli.progress_view import watch_tasks
 from ariacluster.cli.task_options import ReplaceOption, WatchOption
 from ariacluster.cli.task_view import task_table
@@ -66,6 +66,7 @@ async def sync(
     async with invocation.client() as client:
         with listing_spinner(output):
             result = await client.sync_group(ref, SyncRequest(replace=replace_changed, dry_run=dry_run, force=force))
+        note_renamed(output, result.changes)
         if output.for_people:
             output.lines(change_lines(result.changes, replace=replace_changed))
         elif output.format == "ndjson":

@@ -80,6 +80,7 @@ class Plan:
             retried=_paths(self.retried),
             changed=_paths(self.changed),
             gone=_paths(self.gone),
+            renamed=_paths([entry for entry in self.new if entry.is_renamed]),
             unchanged_count=self.unchanged_count,
             unverified_count=self.unverified_count,
         )

@@ -50,7 +50,8 @@ class Line(NamedTuple):
 
 def parse_mlsd(line: bytes) -> Line:
     """Raises `ListingFailed`."""
-    text, _, name = line.partition(b" ")
+    # Against the RFC, the target of a symbolic link may put a space into the facts.
+    text, _, name = line.partition(b"; " if b"; " in line else b" ")
     facts = dict(fact.partition(b"=")[::2] for fact in text.lower().split(b";"))
     if not name or not (kind := facts.get(b"type")):
         raise _unreadable(line)

@@ -15,12 +15,11 @@ _UNSAFE = re.compile(r"[^\w%!$&'()*+,;=:@~.-]+|%(?![0-9A-Fa-f]{2})", re.ASCII)
 
 
 class FolderLinks:
-    """Resolves the links on the page of a folder."""
+    """Resolves the links on the page of a folder. `page`: its address, if it is a further page."""
 
-    def __init__(self, url: str) -> None:
-        path = split(url).path
-        self._base = _segments(path.rpartition("/")[0], [])
-        self._folder = _segments(folder_of(path), [])
+    def __init__(self, url: str, page: str = "") -> None:
+        self._base = _segments(split(page or url).path.rpartition("/")[0], [])
+        self._folder = _segments(folder_of(split(url).path), [])
 
     def below(self, path: str) -> list[str] | None:
         """Return the encoded names that lead from the folder to the path of a link; None if it is outside."""
@@ -53,8 +52,9 @@ def child_at(segment: str, is_folder: bool = False, size: int | None = None, ver
     return Child(_decode(segment), url + "/" * is_folder, is_folder, size, version)
 
 
-def link_at(url: str, path: str, login: str | None) -> str:
-    """Return a link to another path on the server of `url`."""
+def link_at(walk: Walk, url: str, path: str) -> str:
+    """Return a link to another path on the server of `url`, with the folder's login if that is for this server."""
+    login = split(walk.link).login if is_trusted(url, [walk.link]) else None
     return f"{split(url).scheme}://{f'{login}@' if login else ''}{name_of_server(url)}{path}"
 
 
@@ -62,8 +62,7 @@ async def add_folders(
     walk: Walk, first: Page, fetch: Callable[[str], Awaitable[Page]], parse: Callable[[Page], Awaitable[list[Child]]]
 ) -> None:
     """Add the files in and below the folder whose page is `first`."""
-    path, is_same_server = folder_of(split(first.url).path), is_trusted(first.url, [walk.link])
-    root = link_at(first.url, path, split(walk.link).login if is_same_server else None)
+    root = link_at(walk, first.url, folder_of(split(first.url).path))
 
     async def read(url: str) -> list[Child]:
         page = first if url == root else await fetch(url)

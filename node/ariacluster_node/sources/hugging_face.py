@@ -24,8 +24,6 @@ T = TypeVar("T")
 MAX_JSON_BYTES = 32 * 1024 * 1024
 """A page is decoded in one step. This is enough for a mirror that sends 100,000 files at once."""
 
-_NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
-
 
 class _Revision(msgspec.Struct):
     sha: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{7,64}\Z")]
@@ -54,7 +52,7 @@ async def list_hugging_face(walk: Walk) -> Listing:
     folder = parse_address(walk.link)
     revision = await _find_revision(walk, folder)
     folder = folder._replace(revision=revision.sha)
-    name = PurePosixPath(folder.id.partition("/")[2], folder.path)
+    name = PurePosixPath(folder.id.rpartition("/")[2], folder.path)
     try:
         async for item in _files_in(walk, folder, "recursive=true"):
             if item.path != folder.path:
@@ -87,11 +85,10 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
         async for item in in_turns(_decode(page, list[_Item])):
             if item.type == "file":
                 yield item
-        links = ",".join(value for name, value in page.headers.items() if name.lower() == "link")
-        if not (following := _NEXT.search(links)):
+        if not page.next_link:
             return
         # Only the query is used, because mirrors pass on links that lead to Hugging Face itself.
-        query = split(following[1]).query
+        query = split(page.next_link).query
         walk.turn_page(query)
 
 

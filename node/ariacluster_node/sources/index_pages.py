@@ -5,7 +5,7 @@ import html
 import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from urllib.parse import quote
+from urllib.parse import quote, urljoin
 
 import msgspec
 
@@ -13,15 +13,16 @@ from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_names import DEFAULT_NAME
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
+from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_local, is_own_name
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
-from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at
+from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at, link_at
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.paths import last_name, shown
 from ariacluster_node.sources.walk import CONNECTIONS, Child, Page, Walk, check_count, valid_size
 from ariacluster_node.state.retry import LOCAL_SERVER
 from ariacluster_node.system.concurrency import in_turns, run_all
@@ -37,12 +38,15 @@ CADDY_FILE_LIMIT = 10_000
 
 # Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
 _TOKEN = re.compile(
-    rb"""<a\s(?P<attributes>(?:[^<>"']{1,16384}+|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,32}+)>
+    rb"""<(?:(?P<anchor>a)|link)\s(?P<attributes>(?:[^<>"']{1,16384}+|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,32}+)>
         (?:[^<]{0,1024}+</a>\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
-    | (?P<skipped><!--|<script\b) | .[^<]{0,65536}+""",
+    | (?P<skipped><!--(?!-?>)|<script\b) | .[^<]{0,65536}+""",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 _HREF = re.compile(rb"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
+_REL_NEXT = re.compile(rb"""(?:^|\s)rel\s*+=\s*+(?:["'][\w ]{0,99}?)?\bnext\b""", re.IGNORECASE)
+_PAGING = re.compile(r"(?<=[?&])(?:(?:page|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)")
+"""A field of a query that selects a part of a listing."""
 _ENTITY = re.compile(r"&#?\w{1,32};")
 """In an attribute, `&copy` without a semicolon is no entity."""
 
@@ -85,30 +89,62 @@ def _is_empty(body: bytes) -> bool:
 
 async def list_index(walk: Walk, first: Page | None = None) -> Listing:
     """List a folder by its index pages. `first`: its own page, if that is known."""
-    first = first or await fetch_index(walk, walk.link)
+    whole = _PAGING.sub("", walk.link.partition("#")[0]).rstrip("?&")
+    first = first if first and whole == walk.link else await fetch_index(walk, whole)
     is_generated = is_index(first)
+    if not is_generated and last_name(first.url) != last_name(walk.link):  # such as a login page
+        raise ListingFailed("listing.failed", error=message("listing.redirected", host=name_of_server(first.url)))
 
     async def parse(page: Page) -> list[Child]:
-        if _is_empty(page.body):
-            return []
-        if not page.body or (is_generated and not is_index(page)):
-            raise ListingFailed("listing.hidden")
         children: dict[tuple[str, bool], Child] = {}
-        async for child in _in_html(page) if media_type_of(page.headers) in error_pages.HTML else _in_json(page):
-            children[child.name, child.is_folder] = child  # an icon may have the same link
-            check_count(len(children))
-        return list(children.values())
+        folder, known, unread = page.url, set[str](), list[str]()
+        while True:
+            if not page.body or (is_generated and not is_index(page) and not _is_empty(page.body)):
+                raise ListingFailed("listing.hidden")
+            async for found in _in_page(page, folder):
+                if isinstance(found, Child):
+                    children[found.name, found.is_folder] = found  # an icon may have the same link
+                    check_count(len(children))
+                elif (url := _further_page(walk, page, found)) not in known:
+                    walk.turn_page(url)
+                    known.add(url)
+                    unread.append(url)
+            if not unread:
+                return list(children.values())
+            page = await fetch_index(walk, url := unread.pop())
+            if last_name(page.url) != last_name(url):
+                raise ListingFailed("listing.redirected", host=name_of_server(page.url))
 
     await add_folders(walk, first, lambda url: fetch_index(walk, url), parse)
     await _add_sizes(walk)
     return walk.listing("index")
 
 
-async def _in_html(page: Page) -> AsyncIterator[Child]:
+def _further_page(walk: Walk, page: Page, href: str) -> str:
+    try:
+        url = urljoin(page.url, href)
+    except ValueError:
+        raise ListingFailed("listing.malformed") from None
+    if name_of_server(url) != name_of_server(page.url):
+        raise ListingFailed("listing.redirected", host=shown(name_of_server(url)))
+    return link_at(walk, page.url, f"{split(url).path}?{split(url).query}".removesuffix("?"))
+
+
+async def _in_page(page: Page, folder: str) -> AsyncIterator[Child | str]:
+    """Yield the children of a folder that are on one of its pages, and the links to its other pages."""
+    if page.next_link:
+        yield page.next_link
+    if not _is_empty(page.body):
+        is_html = media_type_of(page.headers) in error_pages.HTML
+        async for found in _in_html(page, folder) if is_html else _in_json(page):
+            yield found
+
+
+async def _in_html(page: Page, folder: str) -> AsyncIterator[Child | str]:
     has_length = "Content-Length" in page.headers or "Transfer-Encoding" in page.headers
     if not has_length and b"<html" in page.body[:1024].lower() and b"</html" not in page.body[-65536:].lower():
         raise ListingFailed("listing.malformed")  # nothing else tells a broken connection from the end
-    links, skip_to = FolderLinks(page.url), b""
+    links, skip_to = FolderLinks(folder, page.url), b""
     async for token in in_turns(_TOKEN.finditer(page.body)):
         if skip_to:
             skip_to = b"" if skip_to in token[0].lower() else skip_to
@@ -117,15 +153,20 @@ async def _in_html(page: Page) -> AsyncIterator[Child]:
         elif token["attributes"] and (found := _HREF.search(token["attributes"])):
             href = b"".join(found.groups(b"")).strip().decode(errors="surrogateescape")
             href = _ENTITY.sub(lambda entity: html.unescape(entity[0]), href)
-            if child := _linked_child(page, links, href, int(token["size"]) if token["size"] else None):
-                yield child
+            size = int(token["size"]) if token["size"] else None
+            if token["anchor"] and (target := _target_of(page, links, href, size)):
+                yield target
+            if _REL_NEXT.search(token["attributes"]):
+                yield href
 
 
-def _linked_child(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | None:
-    """Return the child that a link leads to; None for links that sort, or lead to other folders or sites."""
+def _target_of(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | str | None:
+    """Return the child that a link leads to, or the link if it turns the page. None if it sorts, or leads elsewhere."""
     link = split(href)
     is_same_server = name_of_server(href) == name_of_server(page.url) if link.host else not link.scheme
     if is_same_server and (names := links.below(link.path)) is not None:
+        if not names and _PAGING.search(f"?{link.query}"):
+            return href
         is_child = names and names[1:] in ([], [DEFAULT_NAME])
         return child_at(names[0], len(names) > 1 or link.path.endswith("/"), size) if is_child else None
     *folders, name = link.path.split("/")
@@ -175,7 +216,7 @@ async def _with_size(walk: Walk, entry: Entry) -> Entry:
     response.close()
     size = valid_size(response.extent.size)
     found = version_of(response.headers, size, "", walk.session.clock.now())
-    is_static = found.etag or found.last_modified
+    is_static = (found.etag or found.last_modified) and not response.redirects
     # A script may answer HEAD with the length 0, or with that of a login page.
     if found.encoding or (not is_static and (not size or found.media_type in error_pages.HTML)):
         return entry

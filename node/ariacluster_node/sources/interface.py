@@ -9,13 +9,14 @@ from ariacluster.domain.task import TaskSpec
 
 class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A file. `path`: relative to the folder. `url`: on the folder's server, with the login of the folder's link. `checksum`:
-    as in `TaskSpec`. `size` and `version`: see `Listed`."""
+    as in `TaskSpec`. `size` and `version`: see `Listed`. `is_renamed`: the server has it under another path."""
 
     path: str
     url: str
     size: int | None = None
     checksum: str | None = None
     version: str = ""
+    is_renamed: bool = False
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
 """Turn the names in a listing into paths that stay in their folder."""
 
 import re
+from urllib.parse import unquote
 
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.file_names import (
@@ -12,6 +13,7 @@ from ariacluster.domain.file_names import (
     is_printable,
     split_path,
 )
+from ariacluster.domain.url_parser import split
 
 _RAW_BYTE = re.compile("[\udc80-\udcff]")
 
@@ -44,6 +46,11 @@ def check_path(path: str) -> None:
 def shown(path: str) -> str:
     """Return a path for a message."""
     return "".join(sign if is_printable(sign) else "_" for sign in path[:200])
+
+
+def last_name(url: str) -> str:
+    """Return the decoded name of the folder that a link leads to."""
+    return unquote(folder_of(split(url).path).rstrip("/"), errors="surrogateescape").rpartition("/")[2]
 
 
 def folder_of(path: str) -> str:

@@ -1,16 +1,18 @@
 """List a prefix of a public S3 bucket, on any endpoint (`ListObjectsV2`)."""
 
+from contextlib import closing, suppress
 from typing import NamedTuple
 from urllib.parse import quote, unquote, unquote_plus, urlencode
 
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.file_names import split_extension
 from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.sources.http_folders import link_at
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.paths import last_name, shown
 from ariacluster_node.sources.walk import Page, Walk, check_count
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
 from ariacluster_node.system.concurrency import in_turns
@@ -33,7 +35,7 @@ async def find_bucket(walk: Walk) -> Bucket:
     name, _, rest = path.partition("/")
     for root, folder in [("/", path), (f"/{name}/", rest)] if name else [("/", "")]:
         folder = unquote(folder, errors="surrogateescape") or "".join(fields(link.query, "prefix")).rstrip("/")
-        url, prefix = link_at(walk.link, root, link.login), folder and f"{folder}/"
+        url, prefix = link_at(walk, walk.link, root), folder and f"{folder}/"
         try:
             if (page := await _fetch(walk, url, prefix, {"list-type": "2"})).body:
                 return Bucket(url, prefix, page)
@@ -49,8 +51,32 @@ async def _fetch(walk: Walk, url: str, prefix: str, position: dict[str, str]) ->
 
 
 async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
-    """List the objects below the prefix in the link."""
-    url, prefix, page = bucket or await find_bucket(walk)
+    """List the objects below the prefix in the link. Unless its `bucket` is given, the link may also name one object."""
+    try:
+        found = bucket or await find_bucket(walk)
+    except GatewayError as error:
+        if error.status == 403 and (
+            single := await _as_object(walk)
+        ):  # many buckets with public objects can't be listed
+            return single
+        raise
+    name = await _add_objects(walk, *found)
+    if not (bucket or walk.entries) and (single := await _as_object(walk)):
+        return single
+    return walk.listing("s3", name)
+
+
+async def _as_object(walk: Walk) -> Listing | None:
+    url, name = walk.link.removesuffix("/"), last_name(walk.link)
+    with suppress(GatewayError), closing(await walk.session.get(url, {}, method="HEAD")) as response:
+        if name and (size := response.extent.size):
+            walk.add(Entry(path=name, url=url, size=size, version=response.headers.get("ETag", "").strip('"')))
+            return walk.listing("s3", split_extension(name)[0])
+    return None
+
+
+async def _add_objects(walk: Walk, url: str, prefix: str, page: Page) -> str:
+    """Add the objects on all pages, and return the name of their folder."""
     while True:
         result, objects = await _parse(page)
         if is_truncated := result.get("IsTruncated") == "true":
@@ -66,7 +92,7 @@ async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
                 link = url + quote(found.path, errors="surrogateescape")
                 walk.add(replace(found, path=found.path.removeprefix(prefix), url=link))
         if not is_truncated:
-            return walk.listing("s3", (prefix[:-1] or result.get("Name", "")).rpartition("/")[2])
+            return (prefix[:-1] or result.get("Name", "")).rpartition("/")[2]
         page = await _fetch(walk, url, prefix, position)
 
 

@@ -1,11 +1,11 @@
 """One listing in progress: its requests, its files and its limits. All sources use it."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
 from io import BytesIO
 from typing import NamedTuple
-from urllib.parse import unquote
 
 from msgspec.structs import replace
 
@@ -17,7 +17,7 @@ from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.response_headers import encoding_of
 from ariacluster_node.gateway.session import Response, Session
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.sources.paths import check_path, clean_path, folder_of, shown
+from ariacluster_node.sources.paths import check_path, clean_path, last_name, shown
 from ariacluster_node.state.task_commands import MAX_TASKS
 from ariacluster_node.system.concurrency import in_turns, race
 
@@ -50,6 +50,8 @@ RETRY_DELAYS_S = (0.25, 1.0, 3.0)
 MAX_WAIT_S = 300
 """The longest wait that a server may ask for. Hugging Face resets its limits after this time."""
 
+_NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
+
 
 class Page(NamedTuple):
     """A whole response. `url`: after redirects."""
@@ -58,20 +60,26 @@ class Page(NamedTuple):
     headers: Mapping[str, str]
     body: bytes
 
+    @property
+    def next_link(self) -> str:
+        """The next page according to the header `Link` (RFC 8288); empty if there is none."""
+        found = _NEXT.search(",".join(value for name, value in self.headers.items() if name.lower() == "link"))
+        return found[1] if found else ""
+
 
 class Child(NamedTuple):
-    """A file or folder in a folder. `url`: a whole link, or the part to append to the folder's. The rest: see `Entry`."""
+    """A file or folder in a folder. `url`: the part to append to the folder's. The rest: see `Entry`."""
 
     name: str
     url: str
     is_folder: bool = False
     size: int | None = None
     version: str = ""
-    checksum: str | None = None
 
 
 class _Folder(NamedTuple):
-    """`above`: a hash of the names in each folder above it. `loop`: the first folder on its path that repeats one."""
+    """`path`: as the server has it. `above`: a hash of the names in each folder above it. `loop`: the first folder on its
+    path that repeats one."""
 
     url: str
     path: str = ""
@@ -91,6 +99,7 @@ class Walk:
         self._is_excluded = path_patterns.matcher(group.exclude)
         self._is_folder: dict[str, bool] = {}
         """The paths of the selected files, and of the folders above them."""
+        self._empty_files: set[str] = set()
         self._pages: set[int] = set()
         self._folders = self._kept_chars = self._received_bytes = 0
 
@@ -142,17 +151,22 @@ class Walk:
         path = clean_path(entry.path)
         if self.is_selected(path):
             check_path(path)
-            self._claim(path)
+            self._claim(path, is_empty=entry.size == 0)
         version = entry.version if len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable() else ""
-        self.entries.append(replace(entry, path=path, size=valid_size(entry.size), version=version))
+        size, is_renamed = valid_size(entry.size), path != entry.path
+        self.entries.append(replace(entry, path=path, size=size, version=version, is_renamed=is_renamed))
         self._keep(path, entry.url)
 
-    def _claim(self, path: str) -> None:
+    def _claim(self, path: str, *, is_empty: bool) -> None:
+        if is_empty:
+            self._empty_files.add(path)
         is_folder = False
         while path and path not in self._is_folder:
             self._is_folder[path] = is_folder
             self._kept_chars += len(path) if is_folder else 0
             path, is_folder = path.rpartition("/")[0], True
+        if is_folder and path in self._empty_files:  # some tools mark a folder on S3 with an empty object
+            self._is_folder[path] = True
         if path and not (is_folder and self._is_folder[path]):
             raise ListingFailed("listing.collision", path=shown(path))
 
@@ -178,7 +192,8 @@ class Walk:
                 except (GatewayError, ListingFailed) as error:
                     if not folder.path:
                         raise
-                    raise ListingFailed("listing.subfolder", path=shown(folder.path), error=error.message) from None
+                    path = shown(clean_path(folder.path))
+                    raise ListingFailed("listing.subfolder", path=path, error=error.message) from None
                 inner = _enter(folder, children)
                 async for child in in_turns(children):
                     if found := self._add_child(inner, child):
@@ -189,29 +204,29 @@ class Walk:
 
     def _add_child(self, folder: _Folder, child: Child) -> _Folder | None:
         """Add a file, or return a folder that must be read."""
-        path = clean_path(f"{folder.path}/{child.name}" if folder.path else child.name)
-        url = child.url if "://" in child.url else folder.url + child.url
+        original = f"{folder.path}/{child.name}" if folder.path else child.name
+        path, url = clean_path(original), folder.url + child.url
         if child.is_folder and self._is_excluded(path):
             return None
         if "/" in child.name and (child.is_folder or self.is_selected(path)):
             raise ListingFailed("listing.outside", path=shown(path))
         if not child.is_folder:
-            self.add(Entry(path=path, url=url, size=child.size, version=child.version, checksum=child.checksum))
+            self.add(Entry(path=original, url=url, size=child.size, version=child.version))
             return None
         check_path(path)
         self._folders += 1
         self._keep(path, url)
-        return folder._replace(url=url, path=path)
+        return folder._replace(url=url, path=original)
 
     def listing(self, source: str, name: str = "", revision: str = "") -> Listing:
         """Return the result. `name`: by default the last one in the link."""
         if not self.entries:
             raise ListingFailed("listing.empty")
-        link = split(self.link)
-        name = name or unquote(folder_of(link.path).rstrip("/"), errors="surrogateescape").rpartition("/")[2]
+        name = name or last_name(self.link)
         # The folder of a task can't begin with a tilde.
-        name = clean_path(name.lstrip("~") if name.strip(".~") else link.host.strip("[]"))
-        entries = sorted(self.entries, key=lambda entry: entry.path)
+        name = clean_path(name.lstrip("~") if name.strip(".~") else split(self.link).host.strip("[]"))
+        files = (entry for entry in self.entries if not self._is_folder.get(entry.path))
+        entries = sorted(files, key=lambda entry: entry.path)
         return Listing(source=source, name=name, entries=entries, revision=revision)
 
 
@@ -233,5 +248,5 @@ def _enter(folder: _Folder, children: Sequence[Child]) -> _Folder:
         weight = min(1 + len(children) // 10, MAX_REPEATS // 2)
         folder = folder._replace(repeats=folder.repeats + weight, loop=folder.loop or folder.path)
         if folder.repeats > MAX_REPEATS:
-            raise ListingFailed("listing.loop", path=shown(folder.loop))
+            raise ListingFailed("listing.loop", path=shown(clean_path(folder.loop)))
     return folder._replace(above=(*folder.above, names))

@@ -84,6 +84,8 @@ async def test_loops_odd_names_and_plain_tasks(cluster: Cluster, root: Path, tmp
         rest = await downloaded(cluster, f"{server}/loop/", f"{kind}-loop", exclude=["left", "right"])
         assert rest == {"file": b"other", "link": b"other"}
 
+        _, preview = await node.post("/groups/preview", {"url": f"{server}/old/"})
+        assert preview["changes"]["renamed"]["paths"] == ["a_b", "a_c", "café"]
         assert set(await downloaded(cluster, f"{server}/old/", f"{kind}-old")) == {"café", "a_b", "a_c"}
 
         _, task = await node.post("/tasks", {"url": f"{server}/pub"})

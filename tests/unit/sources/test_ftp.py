@@ -40,6 +40,7 @@ def test_list_formats(line: bytes, expected: Line) -> None:
 def test_mlsd_types() -> None:
     lines = (b"Type=cdir; /pub", b"type=OS.unix=slink:/x; a", b"type=OS.unix=symlink; a", b"Type=DIR;sizd=4; a")
     assert [parse_mlsd(line).kind for line in lines] == ["other", "link", "link", "folder"]
+    assert parse_mlsd(b"type=OS.unix=slink:/my files;size=9; a; b").name == b"a; b"
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed
+from ariacluster.domain.hub_links import parse_address
 from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
 from ariacluster.domain.task_validation import validate_task
 from ariacluster_node.aria2.interface import Download
@@ -51,6 +52,8 @@ async def listed(tree: Script) -> list[Entry]:
     ("link", "path"),
     [
         ("hf://o/m", "o/m/tree/main"),
+        ("hf://gpt2", "models/gpt2/tree/main"),
+        ("hf://datasets/squad@v1/a", "datasets/squad/tree/v1/a"),
         ("HF://models/o/m/", "o/m/tree/main"),
         ("hf://o/m@a%2Fb/x y/", "o/m/tree/a%2Fb/x%20y"),
         ("hf://datasets/o/m@refs/convert/parquet/en", "datasets/o/m/tree/refs%2Fconvert%2Fparquet/en"),
@@ -65,6 +68,11 @@ def test_all_forms_of_a_link_lead_to_one_address(link: str, path: str) -> None:
         assert folder_links.resolve(form, f"{MIRROR}/") == (f"{MIRROR}/{path}", "huggingface")
 
 
+def test_model_without_an_organization_is_told_from_the_path_of_a_mirror() -> None:
+    address, _ = folder_links.resolve("hf://gpt2", MIRROR)
+    assert parse_address(address)[:3] == (MIRROR, "models", "gpt2")
+
+
 @pytest.mark.parametrize("rest", ["/o/m/resolve/main/a.bin", "/docs/hub", "/datasets/o", ".example/o/m", "@a.b/o/m"])
 def test_other_links_are_no_repositories(rest: str) -> None:
     assert not folder_links.is_folder(f"https://huggingface.co{rest}")
@@ -73,7 +81,8 @@ def test_other_links_are_no_repositories(rest: str) -> None:
 @pytest.mark.parametrize(
     ("link", "hub"),
     [
-        ("hf://m", ""),
+        ("hf://", ""),
+        ("hf://o/a b", ""),
         ("hf://o/m/%2E%2E", ""),
         ("hf://o/m@..", ""),
         ("hf://o/m", "a.b"),

@@ -46,16 +46,16 @@ def properties(*links: str, prolog: str = "") -> Response:
 
 
 def site(pages: dict[str, Response]) -> Script:
-    return lambda request: pages.get(request.path, Response(404))
+    return lambda request: pages.get(request.target) or pages.get(request.path, Response(404))
 
 
 async def listed(
-    script: Script, source: str = "", exclude: tuple[str, ...] = (), detect: bool = False
+    script: Script, source: str = "", exclude: tuple[str, ...] = (), detect: bool = False, rest: str = ""
 ) -> dict[str, Entry]:
     """List /d/ as a node that may use no other server on its machine."""
     network = Network(Resolver().addresses)
     async with scripted(script) as server:
-        spec = TaskSpec(urls=(f"{server.url}/d/",), group=GroupSpec(source=source, exclude=exclude))
+        spec = TaskSpec(urls=(f"{server.url}/d/{rest}",), group=GroupSpec(source=source, exclude=exclude))
         try:
             found = await lister.SourceLister(network, SystemClock()).list_files(
                 spec, local_servers=(server.address,), detect=detect
@@ -74,7 +74,7 @@ async def failure(script: Script, source: str = "") -> str:
 
 async def test_only_links_to_children_count() -> None:
     others = ["../", "..", "/", "./", "?C=N;O=D", "#top", "mailto:a@b", "//other.test/d/x", "/e/x", "deep/er", ""]
-    extra = """<!-- <a href="no"> --><script>'<a href="no">'</script><A title="a>b" data-href=no HREF=c>"""
+    extra = """<!-- <a href="no"> --><script>'<a href="no">'</script><!--><A title="a>b" data-href=no HREF=c>"""
     assert list(await listed(site({"/d/": index("a", "./a#x", "/d/b?download", *others, extra=extra)}))) == [
         "a",
         "b",
@@ -134,6 +134,52 @@ async def test_redirect_to_this_machine_is_refused(path: str) -> None:
         assert not private.requests
 
 
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (index("a", extra='<a rel="nofollow next" href="?x=1&amp;y">'), "/d/?x=1&y"),
+        (index("a", extra="<link href=/more/2 rel=next>"), "/more/2"),
+        (index("a", "?page=1", "./?page=2#top", "../?page=3"), "/d/?page=2"),
+        (Response(200, HTML | {"Link": '<?x>; rel="next"'}, index("a").body), "/d/?x"),
+    ],
+)
+async def test_index_is_read_page_by_page(first: Response, second: str) -> None:
+    assert list(await listed(site({"/d/": first, second: index("/d/b", "/d/?page=1")}))) == ["a", "b"]
+    assert "listing.failed" in await failure(site({"/d/": first, second: Response(403)}))
+
+
+async def test_next_page_on_another_server_is_refused() -> None:
+    assert "listing.redirected" in await failure(lambda _: index("a", extra='<a rel=next href="//other.test/d/">'))
+
+
+async def test_link_to_one_page_lists_the_whole_folder() -> None:
+    script = site({"/d/?key=1": index("a", "b"), "/d/": index("b")})
+    assert list(await listed(script, rest="?limit=1&key=1&offset=1")) == ["a", "b"]
+
+
+async def test_login_page_is_no_folder_and_gives_no_size() -> None:
+    login = {"/login/": Response(200, HTML | {"ETag": '"1"'}, b'<a href="terms.pdf">')}
+    assert "listing.redirected" in await failure(site(login | {"/d/": redirect("/login/")}))
+    assert (await listed(site(login | {"/d/": index("a"), "/d/a": redirect("/login/")})))["a"].size is None
+
+
+async def test_changed_names_are_marked() -> None:
+    found = await listed(site({"/d/": index("a_", "b%5C", "c%09/"), "/d/c%09/": index("d")}))
+    assert {path: entry.is_renamed for path, entry in found.items()} == {"a_": False, "b_": True, "c_/d": True}
+
+
+async def test_empty_object_may_stand_for_a_folder() -> None:
+    pages = iter([bucket("d/a", "d/a.txt", token="t"), bucket("d/a/b")])
+    found = await listed(lambda _: Response(body=bytes(next(pages).body).replace(b"<Size>1", b"<Size>0")), "s3")
+    assert list(found) == ["a.txt", "a/b"]
+
+
+@pytest.mark.parametrize("listing", [bucket(), Response(403)])
+async def test_s3_link_may_name_one_object(listing: Response) -> None:
+    found = await listed(site({"/": listing, "/d/a%20b.csv": Response(body=b"12")}), "s3", rest="a%20b.csv/")
+    assert [(entry.path, entry.size) for entry in found.values()] == [("a b.csv", 2)]
+
+
 async def test_busy_server_is_asked_again() -> None:
     responses = iter([Response(429), Response(503), bucket("d/a")])
     assert list(await listed(lambda _: next(responses), "s3")) == ["a"]
@@ -160,6 +206,7 @@ async def test_endless_listings_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk, "SPARE_PAGES", 20)
     assert "listing.endless" in await failure(lambda _: bucket("d/a", token="same"), "s3")
     assert "listing.endless" in await failure(lambda _: bucket(token=str(next(numbers))), "s3")
+    assert "listing.endless" in await failure(lambda _: index("a", f"?page={next(numbers)}"))
     assert "listing.loop" in await failure(lambda _: index("a/", "b/"))
     assert "listing.long_path" in await failure(lambda _: index(f"{next(numbers)}/", "b/"))
     monkeypatch.setattr(walk, "MAX_ENTRIES", 2)

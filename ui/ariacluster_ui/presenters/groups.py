@@ -87,7 +87,7 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
         "free": preview.free_bytes,
         "space_problem": message_or_text(preview.space_problem_code, preview.space_problem),
         "group": preview.group,
-        "changes": change_rows(preview.changes) if preview.group else [],
+        "changes": change_rows(preview.changes if preview.group else Changes(renamed=preview.changes.renamed)),
         "changed": preview.changes.changed.count,
     }
 
@@ -95,6 +95,7 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
     """Return a row per kind of change, for `controls/group_changes.js`."""
     named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
+    named["renamed"] = changes.renamed
     rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
     rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
     rows.append(("unverified", changes.unverified_count, 0, []))

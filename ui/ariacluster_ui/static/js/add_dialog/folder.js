@@ -97,6 +97,7 @@ export const FolderPreview = {
     <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/tasks/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>
       <GroupChanges :rows="preview.changes"/>
       <label v-if="preview.changed" class="ac-check"><input type="checkbox" v-model="fields.replace"><span>{{ t('folder.replace', {n: preview.changed}) }}</span></label></template>
+    <GroupChanges v-else-if="preview.changes.length" :rows="preview.changes"/>
     <p v-if="spaceWarning" class="ac-warning" role="alert">{{ spaceWarning }}</p>
     <FileChoice v-if="files.length" :files="files" v-model="wanted" whole-paths/>
     <p v-else class="ac-warning">{{ t('group.nothing_selected', {total: preview.excluded}) }}</p>
