@@ -108,7 +108,8 @@ class _Client:
         self._walk, self._reader, self._writer = walk, reader, writer
         self._route = route.to_peer_of(writer)
         self._home = b""
-        self._has_mlsd = True
+        self._commands = [b"MLSD", b"LIST -a", b"LIST"]
+        """Those left to try. Most servers need `-a` to show hidden files, but others look for a file of that name."""
 
     async def log_in(self) -> None:
         user, password = login_of(self._walk)
@@ -132,7 +133,7 @@ class _Client:
         await self._require(b"CWD", path := self._path_of(url))
         folder, entries = path.rstrip(b"/") + b"/", []
         async for line in in_turns(await self._read_lines()):
-            entry = parse_mlsd(line) if self._has_mlsd else parse_list(line)
+            entry = parse_mlsd(line) if self._commands == [b"MLSD"] else parse_list(line)
             if _LINE_BREAK.search(entry.name):  # aria2 would send the rest of the name as a command
                 raise _unreadable(line)
             if entry.name not in (b".", b".."):
@@ -161,14 +162,14 @@ class _Client:
         return dates
 
     async def _read_lines(self) -> list[bytes]:
-        if self._has_mlsd and (lines := await self._transfer(b"MLSD")) is not None:
-            return lines
-        self._has_mlsd = False
-        # Most servers need `-a` to show hidden files. Others look for a file of that name.
-        return await self._transfer(b"LIST -a") or await self._transfer(b"LIST") or []
+        while not (lines := await self._transfer(self._commands[0])) and self._commands[1:]:
+            del self._commands[0]
+        # The first folder decides. If ProFTPD refuses MLSD for a later one, LIST would show that as empty.
+        del self._commands[1:]
+        return lines
 
-    async def _transfer(self, command: bytes) -> list[bytes] | None:
-        """Return the lines of a listing; None if the server refuses, and another command is left to try."""
+    async def _transfer(self, command: bytes) -> list[bytes]:
+        """Return the lines of a listing; none if the server refuses, and another command is left to try."""
         passive = await self._ask(b"PASV")
         if not (port := passive.port or (await self._ask(b"EPSV")).port):
             self._check(passive, b"PASV")
@@ -178,8 +179,8 @@ class _Client:
         # The address in the reply is ignored, because it could be that of any machine.
         async with _connect(self._walk, self._route, port) as (reader, _):
             reply = await self._ask(command)
-            if reply.code >= 450 and command != b"LIST":
-                return None
+            if reply.code >= 450 and self._commands[1:]:
+                return []
             self._check(reply, command)
             async for _turn in in_turns(iter(reader.at_eof, True)):
                 async with asyncio.timeout(self._walk.session.timeout):

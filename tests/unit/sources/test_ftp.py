@@ -1,5 +1,7 @@
 """The formats of FTP listings, and servers that fail or lie."""
 
+import asyncio
+
 import pytest
 
 from ariacluster.domain.errors import ListingFailed
@@ -68,6 +70,20 @@ async def test_listing_that_breaks_off_fails() -> None:
         server.replies["MLSD"], server.replacement = "150 OK", FILE
         with pytest.raises(ListingFailed, match="451"):
             await list_link(server.url)
+
+
+async def test_refused_subfolder_is_not_taken_for_an_empty_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with ftp.scripted(FILE + b"type=dir; private\r\n") as server:
+        send, server.replies = server._send, {"MLSD": "150 OK", "LIST": "150 OK"}
+
+        async def send_then_refuse(data: asyncio.StreamWriter, offset: int) -> bool:
+            await send(data, offset)
+            server.body, server.replies["MLSD"] = b"", "550 Permission denied"  # as ProFTPD does
+            return False
+
+        monkeypatch.setattr(server, "_send", send_then_refuse)
+        with pytest.raises(ListingFailed, match="Permission denied"):
+            await list_link(server.url + "/")
 
 
 async def test_link_cannot_add_a_command() -> None:
