@@ -136,7 +136,7 @@ async def hub_for(origin: LanOrigin, sizes: dict[str, int]) -> AsyncIterator[str
         for name, size in sizes.items()
     ]
 
-    async def answer(request: web.Request) -> web.Response:
+    async def answer(request: web.BaseRequest) -> web.Response:
         if "/resolve/" in request.path:
             raise web.HTTPFound(origin.url(paths[request.url.name]))
         return web.json_response(tree if "/tree/" in request.path else {"sha": 40 * "a"})

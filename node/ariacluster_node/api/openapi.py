@@ -12,7 +12,20 @@ from ariacluster import __version__
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import problems
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api import clients, cluster, events, files, health, history, lock, metrics, nodes, settings, tasks
+from ariacluster_node.api import (
+    clients,
+    cluster,
+    events,
+    files,
+    groups,
+    health,
+    history,
+    lock,
+    metrics,
+    nodes,
+    settings,
+    tasks,
+)
 from ariacluster_node.api.request_parsing import check_query
 from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes, needs
 
@@ -61,7 +74,7 @@ FILES = {"page.html": "text/html", "page.js": "text/javascript", "page.css": "te
 
 def operations() -> list[Operation]:
     """Return the descriptions of all requests."""
-    modules = (tasks, nodes, files, settings, clients, cluster, lock, history, events, metrics, health)
+    modules = (tasks, groups, nodes, files, settings, clients, cluster, lock, history, events, metrics, health)
     return [operation for module in modules for operation in module.routes.operations] + routes.operations
 
 

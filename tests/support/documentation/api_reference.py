@@ -83,6 +83,13 @@ id are enough if no other task has them, except in the URLs of files and archive
 4. `PATCH /tasks/ID` with the numbers, such as `1,3-5`, as `select-file` in `options`.
 5. `POST /tasks/ID/resume` starts it.
 
+## Add a folder or model
+
+1. `POST /groups/preview` with its `url`, and optionally `include` and `exclude`, lists the files and says whether they fit.
+2. `POST /groups` with the same body adds them as a [group](folders.md). `defaults` takes fields of a task, such as `copies`.
+3. The response has the group as a `task`. Use its id like that of any task; `GET /tasks?group=ID` lists its files.
+4. `POST /groups/ID/sync` fetches what is new later, and returns the `changes`.
+
 ## Finished files
 
 A task is `delivering` until its files are on the nodes that `deliver_to` names. Only then is it `completed`, and only then does
