@@ -166,8 +166,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `deliver_to_name`: `deliver_to` for people, with the name of a node instead of its id.
     `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
 
-    `group`: set if the task is a group; its progress is that of all its files, and its `locations` have the whole folder.
-    `parent`: the group that this file belongs to.
+    `group`: set if the task is a group; its progress is that of all its files, or of their delivery while it is `delivering`.
+    Its `locations` have the whole folder. `parent`: the group that this file belongs to.
     """
 
     id: str

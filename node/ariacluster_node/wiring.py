@@ -331,7 +331,8 @@ class Wiring:
         )
         group_actions = GroupActions(replica, self.submissions, self.task_files.refresh_group)
         self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, group_actions, clock)
-        task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
+        task_index = TaskIndex(replica, node_status, task_actions.group_speeds, clock)
+        task_query = TaskQuery(replica, task_actions, node_actions, task_index, clock)
         self.group_completion = GroupCompletion(replica, self.task_files)
         self.contents = TaskContents(self.documents, self.task_files)
         self.groups = Groups(

@@ -26,6 +26,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.group_actions import GroupActions
+from ariacluster_node.tasks.group_progress import GroupSpeeds
 from ariacluster_node.tasks.resources import TaskResources
 from ariacluster_node.tasks.submit import Submissions
 
@@ -64,6 +65,7 @@ class TaskActions:
         self._submissions = submissions
         self._groups = groups
         self._clock = clock
+        self.group_speeds = GroupSpeeds(replica, clock)
 
     async def edit(self, task_id: str, patch: TaskPatch, login: str = "") -> TaskResource:
         """Change a task's settings. Fields missing in the patch stay as they are. `login`: for the links of a group."""
@@ -219,7 +221,9 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
-        return map(TaskResources(self._replica, self._node_status, self._clock.now()).describe, tasks)
+        return map(
+            TaskResources(self._replica, self._node_status, self.group_speeds, self._clock.now()).describe, tasks
+        )
 
     # -- inside -------------------------------------------------------------------------------------------------
 

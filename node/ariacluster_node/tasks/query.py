@@ -38,7 +38,7 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.credential_detection import redact_url
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.group_progress import GroupProgress
+from ariacluster_node.tasks.group_progress import GroupProgress, GroupSpeeds
 
 CHUNK_SIZE = 500
 """Tasks indexed before the event loop continues with other work: about 3 ms."""
@@ -646,7 +646,8 @@ class SearchIndex(LazyIndex):
 class TaskIndex:
     """Sort and search indexes of this node's copy of the state."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, speeds: GroupSpeeds, clock: Clock) -> None:
+        self._speeds = speeds
         self._replica = replica
         self._node_status = node_status
         self._clock = clock
@@ -690,7 +691,7 @@ class TaskIndex:
     def _running(self, scope: Scope) -> dict[int, tuple[int, float]]:
         """Return speed and completed share of the tasks that nodes report, and of unfinished groups."""
         state = self._replica.state
-        tasks, totals = state.tasks, GroupProgress(state, self._node_status)
+        tasks, totals = state.tasks, GroupProgress(state, self._node_status, self._speeds)
         groups = {
             one.seq: totals.of(one) for one in state.all_groups() if scope.has(one) and one.state not in DOWNLOADED
         }

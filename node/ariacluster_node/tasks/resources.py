@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import DOWNLOADED, GroupSpec, Task, TaskState, name_of
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import GroupResource, NamedId, ResultResource, TaskResource
+from ariacluster.protocol.resources import GroupResource, NamedId, ResultResource, TaskResource, TransferResource
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
@@ -16,13 +16,13 @@ from ariacluster_node.state.api_resources import path_in_group, task_resource
 from ariacluster_node.state.group_commands import has_all_tasks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.status_report import Progress
-from ariacluster_node.tasks.group_progress import GroupProgress
+from ariacluster_node.tasks.group_progress import ALMOST_DONE, GroupProgress, GroupSpeeds
 
 
 class TaskResources:
     """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, now: int) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, speeds: GroupSpeeds, now: int) -> None:
         self._replica = replica
         self._node_status = node_status
         self._now = now
@@ -30,13 +30,15 @@ class TaskResources:
         self._names = {member.id: member.name for member in state.members.values()}
         self._candidates = decisions.candidates(state, node_status.views())
         self._copies = CopyResources(state, self._candidates, now)
-        self._groups = GroupProgress(state, node_status)
+        self._groups = GroupProgress(state, node_status, speeds)
 
     def describe(self, task: Task) -> TaskResource:
         progress = self._node_status.last_progress(task)
         reason, fields = self._copies.describe(task)
         if task.spec.group:
             fields = self._group_fields(task, task.spec.group) | fields
+            if task.state is TaskState.DELIVERING:
+                fields |= _delivery_progress(task, fields["transfers"])
             reason = reason or self._group_reason(task, fields["download_speed"])
             fields["error_message"] = to_text(reason) if task.state is TaskState.FAILED else None
         else:
@@ -91,3 +93,14 @@ class TaskResources:
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
         return task.reason
+
+
+def _delivery_progress(group: Task, transfers: list[TransferResource]) -> dict[str, Any]:
+    """Return the average progress of the receiving nodes. Blocked ones count only if there are no others."""
+    shown = [one for one in transfers if not one.reason] or transfers
+    done = sum(one.completed_bytes for one in shown) // len(shown) if shown else group.size
+    return {
+        "progress": min(ALMOST_DONE, round(100 * done / max(1, group.size), 2)),
+        "completed_bytes": done,
+        "download_speed": sum(one.speed for one in shown) // max(1, len(shown)),
+    }

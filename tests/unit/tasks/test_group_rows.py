@@ -122,6 +122,7 @@ async def test_progress_counts_finished_running_and_paused_files(size: int | Non
     site = await site_with_group(size)
     await site.commit(*download(X), Assign(Y, 1, N, ""), Start(Y, 1))
     assert (show(site).progress, show(site).locations, show(site, X).parent) == (50, [], NamedId(GROUP, "set"))
+    site.clock.advance(6)  # the finished file no longer counts for the speed
     site.leader().node_status.update(StatusReport(node=N, tasks={Y: RUNNING}))
     assert (show(site).progress, show(site).total_bytes, show(site).download_speed) == (65, 200, 5)
     await site.commit(SetCheckpoint(Y, N, Checkpoint(30), 100), Pause(Y))
@@ -241,3 +242,17 @@ async def test_cancel_takes_a_move_back() -> None:
     await node.task_actions.run_action("cancel", GROUP)
     assert {node.task(one).spec.deliver_to for one in (GROUP, X, Y)} == {M}
     assert [copy.folder for copy in node.task(X).copies] == [M]
+
+
+async def test_speed_counts_files_that_finish_between_two_reports() -> None:
+    site = await site_with_group()
+    await site.commit(*download(X), Assign(Y, 1, N, ""))
+    assert show(site).download_speed == 20
+    site.clock.advance(6)
+    assert show(site).download_speed == 0
+
+
+async def test_progress_is_that_of_the_delivery_once_all_files_are_downloaded() -> None:
+    site = await site_with_group()
+    await site.commit(*download(X), *download(Y, node=N))
+    assert (show(site).status, show(site).progress, show(site).completed_bytes) == ("delivering", 50, 100)
