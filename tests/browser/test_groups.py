@@ -138,6 +138,18 @@ async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, se
     await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("No files found")
 
 
+async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, server: Server, node: Node) -> None:
+    server.files["grown/small"] = "a"
+    await node.post(routes.GROUPS, {"url": f"{server.url}grown/", "defaults": {"paused": True}})
+    server.files["grown/huge"], server.sizes["grown/huge"] = "", 10**13
+    page = await watched.open("/tasks/grown")
+    await button(page, "Sync").click()
+    await button(page, "Add anyway").click()
+    await expect(page.locator("dialog")).to_contain_text(["1 new"])
+    await button(page.locator("dialog footer"), "Close").click()
+    await expect(page.locator("dialog")).to_have_count(0)
+
+
 async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, server: Server, node: Node) -> None:
     _, other = await node.post(routes.TASKS, {"url": f"{server.url}other", "paused": True})
     page = await watched.open("/tasks?add=")

@@ -70,7 +70,7 @@ def open_dialog(
     """Open a dialog in the tab of the current client. `action` and `cancel`: labels of the buttons.
 
     `submit` gets the values of the fields. If it raises one of our errors, the dialog stays open and shows it.
-    Without `action` and `submit`, the dialog only has a Close button.
+    Without `action`, the dialog only has a Close button.
     """
     content = ui.context.client.content
     if len(others := [child for child in content if isinstance(child, Dialog)]) >= MAX_OPEN:
@@ -91,7 +91,7 @@ def open_dialog(
     async def confirm(event: Any) -> None:
         dialog.props["busy"] = True
         try:
-            if submit is not None:
+            if action and submit is not None:
                 await submit(event.args or {})
         except AriaClusterError as error:
             dialog.props["error"], dialog.props["errorField"] = translate(error.message), error.field

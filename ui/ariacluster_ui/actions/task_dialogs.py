@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import segno
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
@@ -74,35 +74,38 @@ class TaskDialogs(TaskActions):
         folder = {"url": task.url, "task": task.id, "values": values | {"tags": format_tags(task.tags)}}
         self._layout.send({"type": "open_add_dialog", "folder": folder})
 
-    async def sync(self, task: TaskResource) -> None:
+    async def sync(self, task: TaskResource, *, replace: bool = False, force: bool = False) -> None:
         """Download the new files of a group, say what has changed, and offer to replace the changed files."""
         client, heading = self._layout.store.client, t("folder.sync", name=task.name)
-
-        async def replace(_: object) -> None:
-            replacing = client.sync_group(task.id, SyncRequest(replace=True))
-            await self._finish(replacing, t("folder.replacing", name=task.name))
-
         waiting = open_dialog(heading, t("folder.listing"))
         try:
-            changes = (await client.sync_group(task.id, SyncRequest())).changes
+            changes = (await client.sync_group(task.id, SyncRequest(replace=replace, force=force))).changes
         except AriaClusterError as error:
             with self._layout.client.content:
-                open_dialog(heading, warnings=[translate(error.message)])
+                open_dialog(
+                    heading,
+                    warnings=[translate(error.message)],
+                    action=t("add.anyway") if isinstance(error, NotEnoughSpace) else "",
+                    submit=lambda _: self.sync(task, replace=replace, force=True),
+                )
             return
         finally:
             if not waiting.is_deleted:
                 waiting.delete()
         count, changed = changes.new.count + changes.retried.count, changes.changed.count
         with self._layout.client.content:  # the user may have left the page
-            open_dialog(
-                heading,
-                t("folder.added" if count else "folder.nothing_new", name=task.name, n=count),
-                fields=[{"name": "changes", "type": "changes", "rows": change_rows(changes)}],
-                action=t("folder.replace", n=changed) if changed else "",
-                submit=replace if changed else None,
-                cancel=t("folder.keep"),
-                danger=bool(changed),
-            )
+            if replace:
+                self._layout.toast(t("folder.replacing", name=task.name), tone="ok")
+            else:
+                open_dialog(
+                    heading,
+                    t("folder.added" if count else "folder.nothing_new", name=task.name, n=count),
+                    fields=[{"name": "changes", "type": "changes", "rows": change_rows(changes)}],
+                    action=t("folder.replace", n=changed) if changed else "",
+                    submit=lambda _: self.sync(task, replace=True),
+                    cancel=t("folder.keep"),
+                    danger=bool(changed),
+                )
         await self.on_change()
 
     def move(self, task: TaskResource) -> None:

@@ -51,7 +51,7 @@ const DeliveryFields = {
   methods: { t },
   template: `
 <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option v-if="here" value="here">{{ t('add.deliver_to.here', {node: here.name}) }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
-  <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option></select><small>{{ t('add.copies.help') }}</small></label></div>`,
+  <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option><option value="all">{{ t('add.deliver_to.all') }}</option></select><small>{{ t('add.copies.help') }}</small></label></div>`,
 };
 
 export default {
