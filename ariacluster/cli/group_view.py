@@ -30,7 +30,8 @@ def preview_lines(preview: GroupPreview) -> list[Text]:
     if hidden := preview.file_count - sum(not entry.is_folder for entry in preview.tree):
         lines.append(Text(f"{'':>8}  … and {plural(hidden, 'more file')}", style="dim"))
     excluded = f" ({format_count(preview.excluded_count)} left out)" if preview.excluded_count else ""
-    target = f"Folder: {preview.folder} on {preview.deliver_to_name}."
+    node = "all nodes" if preview.deliver_to_name == "all" else preview.deliver_to_name
+    target = f"Folder: {preview.folder} on {node}."
     if preview.free_bytes is not None and not preview.space_problem:
         fits = "" if preview.unsized_count else "The files fit: "
         target += f" {fits}{format_size(preview.free_bytes)} free."

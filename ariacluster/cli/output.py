@@ -120,8 +120,11 @@ class Output:
         self.err_console.print(line, soft_wrap=True)
         if error.message == "auth.token_needed":
             self.say(TOKEN_ADVICE)
+        if error.code == "not_enough_space":
+            self.say("To add them anyway, use --force.")
         if error.field and not (about and error.field.startswith("url")):  # otherwise the line already names the URL
-            field, rest = re.fullmatch(r"([^.\[]*)[.\[]?(.*?)\]?", error.field, re.DOTALL).groups()  # type: ignore[union-attr]
+            path = error.field.removeprefix("defaults.")
+            field, rest = re.fullmatch(r"([^.\[]*)[.\[]?(.*?)\]?", path, re.DOTALL).groups()  # type: ignore[union-attr]
             text = (arguments or {}).get(field)
             label, name = ("argument: ", f"{text} {rest}".rstrip()) if text else ("field: ", error.field)
             self.err_console.print(Text.assemble((label, "bold red"), plain(name)), soft_wrap=True)

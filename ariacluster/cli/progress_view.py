@@ -26,7 +26,7 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
-from ariacluster.cli.task_view import locations, next_steps, obstacles, reason_text, title
+from ariacluster.cli.task_view import known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
@@ -211,7 +211,9 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
-        icon = TASK_ICONS.get("delivering" if task.delivering else task.status, UNKNOWN_ICON)
+        icon = TASK_ICONS.get(
+            "delivering" if task.delivering and task.status == "completed" else task.status, UNKNOWN_ICON
+        )
         name = elide(title(task), name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
@@ -254,7 +256,7 @@ def _bar(task: TaskResource, width: int, redraws: int) -> Text:
 
 def _numbers(task: TaskResource, average_speed: float) -> dict[str, Cell]:
     left = task.total_bytes - task.completed_bytes
-    total = 0 if task.group and task.group.unsized_count else task.total_bytes
+    total = known_size(task)
     time_left = units.format_time_left(left / average_speed) if total and average_speed >= 1 else ""
     return {
         "percent": Cell(units.format_percent(task.progress) if task.total_bytes else "", "bold"),
@@ -269,7 +271,7 @@ def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[s
     tasks = watch.tasks.values()
     failed = sum(task.status == "failed" for task in tasks)
     speed = sum(task.download_speed for task in unfinished)
-    sizes_known = all(task.total_bytes for task in unfinished)
+    sizes_known = all(map(known_size, unfinished))
     left = sum(task.total_bytes - task.completed_bytes for task in unfinished)
     average_speed = sum(task_speeds.get(task.id, 0.0) for task in unfinished)
     done = sum(task.completed_bytes for task in tasks)

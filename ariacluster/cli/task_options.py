@@ -119,8 +119,10 @@ def states_of(values: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(states))
 
 
-def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, search: str) -> TaskFilter:
-    return TaskFilter(state=states_of(state or []), node=node or None, tag=tag or [], q=search)
+def filter_of(
+    state: list[str] | None, node: str | None, tag: list[str] | None, search: str, group: str = ""
+) -> TaskFilter:
+    return TaskFilter(state=states_of(state or []), node=node or None, tag=tag or [], q=search, group=group)
 
 
 def describe_filter(matching: TaskFilter) -> str:

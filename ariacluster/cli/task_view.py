@@ -182,7 +182,7 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
         Cell(title(task)),
         bar(progress / 100, BAR_WIDTH) if is_running else Cell(""),
         Cell(units.format_percent(progress) if has_started and (task.total_bytes or progress) else ""),
-        Cell(units.format_size(task.total_bytes) if task.total_bytes else ""),
+        Cell(units.format_size(task.total_bytes) if known_size(task) else ""),
         Cell(units.format_speed(speed), "cyan"),
         Cell(task.worker_name or ""),
         Cell(units.format_age(task.updated_at, now), "dim"),
@@ -191,12 +191,17 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
 
 
 def title(task: TaskResource) -> str:
-    """Return the name of a task; for a group, with the number of its files, and how many are downloaded."""
+    """Return the name of a task; for a group, with the number of its files, and how many have arrived."""
     if task.group is None:
         return task.name
-    done = sum(task.group.states.get(state, 0) for state in ("delivering", "completed"))
+    done = task.group.states.get("completed", 0)
     part = f"{units.format_count(done)} of " if 0 < done < task.group.file_count else ""
     return f"{task.name}/ ({part}{units.plural(task.group.file_count, 'file')})"
+
+
+def known_size(task: TaskResource) -> int:
+    """Return the total size; 0 if it is unknown, or a group knows it only for some of its files."""
+    return 0 if task.group and task.group.unsized_count else task.total_bytes
 
 
 def reason_text(task: TaskResource) -> str:
@@ -223,6 +228,7 @@ def next_steps(task: TaskResource) -> list[str]:
         return [
             f"see why: ariacluster task ls --state failed --group {task.id}",
             f"try these files again: ariacluster task retry {task.id}",
+            f"or do without them: ariacluster task rm --state failed --group {task.id}",
         ]
     if task.login_host:
         hosts = shlex.join(task.hosts_to_trust)
@@ -349,12 +355,12 @@ def _progress_line(task: TaskResource) -> Text:
     line = bar(task.progress / 100, 24, style="green" if task.status == "completed" else "blue")
     line.append(f" {units.format_percent(task.progress)}")
     for text in (
-        units.format_progress(task.completed_bytes, task.total_bytes),
+        units.format_progress(task.completed_bytes, known_size(task)),
         units.format_speed(task.download_speed),
     ):
         if text:
             line.append(f"  {text}")
-    if task.download_speed and task.total_bytes > task.completed_bytes:
+    if task.download_speed and known_size(task) > task.completed_bytes:
         line.append(f"  {units.format_time_left((task.total_bytes - task.completed_bytes) / task.download_speed)} left")
     if task.connections:
         line.append(f"  over {units.plural(task.connections, 'connection')}", style="dim")

@@ -105,8 +105,9 @@ class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The group after it was `created` or synchronized."""
+    """The group after it was `created` or synchronized. `space_problem`: of a dry run, as in a preview."""
 
     task: TaskResource
     created: bool = False
+    space_problem: str = ""
     changes: Changes

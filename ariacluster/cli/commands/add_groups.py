@@ -15,6 +15,7 @@ from ariacluster.cli.task_options import ARGUMENTS
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
+from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import DEFAULT_HUB, is_hub_link
 from ariacluster.protocol.groups import GroupCreate, GroupPreview
 from ariacluster.protocol.requests import TaskCreate
@@ -69,6 +70,8 @@ class GroupAdder:
                     return False
                 self._offer(link, preview)
                 request = replace(request, listing=preview.listing)
+            if task.options.get(PAUSE_METADATA) == "true":
+                raise InvalidInput("`--choose-files` is for torrents. For a folder, use `--dry-run` and `--include`.")
             await self._send(client, request)
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:

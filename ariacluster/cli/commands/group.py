@@ -14,6 +14,7 @@ from ariacluster.cli.group_view import change_lines, listing_spinner, note_renam
 from ariacluster.cli.progress_view import watch_tasks
 from ariacluster.cli.task_options import ReplaceOption, WatchOption
 from ariacluster.cli.task_view import task_table
+from ariacluster.domain.errors import NotEnoughSpace
 from ariacluster.protocol.groups import SyncRequest
 
 GroupArgument = Annotated[
@@ -77,4 +78,6 @@ async def sync(
             return await watch_tasks(invocation, client, [result.task], lambda tasks: replace(result, task=tasks[0]))
     if output.format == "json":
         output.document(result)
+    if result.space_problem and not force:
+        raise NotEnoughSpace(result.space_problem)
     return ExitCode.DONE

@@ -4,7 +4,6 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 import typer
-from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command, group
@@ -23,7 +22,7 @@ from ariacluster.cli.task_options import (
 )
 from ariacluster.cli.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import LiveResource, TaskResource
@@ -83,13 +82,9 @@ async def ls(
         raise typer.BadParameter(
             f"Unknown sort key {sort!r}. Valid keys: {', '.join(routes.SORTS)}.", param_hint="--sort"
         )
-    matching = filter_of(state, node, tag, search)
+    matching = filter_of(state, node, tag, search, in_group)
     output = invocation.output
     async with invocation.client() as client:
-        if in_group:
-            if (found := await client.task(in_group)).group is None:
-                raise InvalidInput("group.no_group", id=found.id)
-            matching = replace(matching, group=found.id)
         if watch:
             await watch_list(output, client, matching, sort)
             return

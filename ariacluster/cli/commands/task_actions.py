@@ -15,6 +15,7 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    GroupOption,
     NodeOption,
     SearchOption,
     StateOption,
@@ -153,9 +154,10 @@ def action_command(action: Action) -> Work:
         node: NodeOption = None,
         tag: TagOption = None,
         search: SearchOption = "",
+        group: GroupOption = "",
         yes: YesOption = False,
     ) -> int:
-        return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
+        return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search, group), yes)
 
     run.__doc__ = f"{action.help}\n\nGive task ids or a filter. With a filter you are asked to confirm."
     return run
@@ -169,6 +171,7 @@ async def rm(
     node: NodeOption = None,
     tag: TagOption = None,
     search: SearchOption = "",
+    group: GroupOption = "",
     data: Annotated[
         bool, typer.Option("--data", help="Also delete the files, on whichever node they are. Asks to confirm.")
     ] = False,
@@ -179,7 +182,7 @@ async def rm(
     Give task ids or a filter. With a filter you are asked to confirm.
     """
     action = DELETE if data else ACTIONS["rm"]
-    return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
+    return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search, group), yes)
 
 
 async def edit(
@@ -428,7 +431,12 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
         matching = msgspec.structs.replace(matching, state=[state.value for state in TaskState if state in sources])
     async with invocation.client() as client:
         page = await client.page(
-            states=matching.state, node=matching.node or "", tags=matching.tag, q=matching.q, limit=1
+            states=matching.state,
+            node=matching.node or "",
+            tags=matching.tag,
+            q=matching.q,
+            group=matching.group,
+            limit=1,
         )
         if not page.total:
             output.note(f"No matching tasks ({description})." if description else f"No tasks to {action.name}.")

@@ -24,7 +24,7 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.state.commands import AbandonGroup, CloseGroup, Command, Edit, OpenGroup, ReplaceFile, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.delivery_rules import with_defaults
+from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
 from ariacluster_node.state.group_commands import has_all_tasks, refuse_submit
@@ -83,7 +83,7 @@ class Groups:
             unsized_count=sum(entry.size is None for entry in plan.selected),
             excluded_count=plan.excluded_count,
             tree=await tree_of(plan.selected),
-            deliver_to_name=self.replica.state.name_of(plan.spec.deliver_to or ""),
+            deliver_to_name=ALL if plan.spec.copies == ALL else self.replica.state.name_of(plan.spec.deliver_to or ""),
             free_bytes=free_bytes,
             space_problem=to_text(problem),
             space_problem_code=problem,
@@ -123,7 +123,8 @@ class Groups:
         if not request.dry_run:
             self._check_space(plan, request.force)
             await self._commit(plan, paused=False)
-        return GroupResult(task=self.task_actions.show(plan.id), changes=plan.changes())
+        problem = to_text(self._space(plan)[1]) if request.dry_run else ""
+        return GroupResult(task=self.task_actions.show(plan.id), space_problem=problem, changes=plan.changes())
 
     async def run(self) -> None:
         """Fail the groups that a crashed node has left open, until cancelled."""

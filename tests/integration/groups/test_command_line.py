@@ -129,6 +129,26 @@ async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_pat
     assert content(site.node.downloads / "papers") == {"a": "1", "b": "2"}
 
 
+async def test_filter_removes_only_the_failed_files_of_one_group(site: Site) -> None:
+    link = site.publish("dead", {"a": "1"})
+    for name in ("mended", "broken"):
+        await site.node.post("/groups", {"text": f"{link}a\n{link}b", "name": name})
+    await site.run("task", "watch", "mended", "broken", code=1)
+    assert "1 task removed" in (await site.run("task", "rm", "--state", "failed", "--group", "mended", "--yes")).out
+    await site.run("task", "watch", "mended")
+
+
+async def test_dry_run_of_sync_says_that_files_do_not_fit(site: Site, tmp_path: Path) -> None:
+    site.publish("grown", {"a": "1"})
+    async with folder_server("nginx", site.root, tmp_path) as url:
+        assert "for torrents" in (await site.run("add", "-r", f"{url}/grown/", "--choose-files", code=1)).err
+        await site.node.post("/groups", {"url": f"{url}/grown/", "defaults": {"paused": True}})
+        site.publish("grown", {"huge": ""})
+        os.truncate(site.root / "grown/huge", 10**13)
+        ran = await site.run("group", "sync", "grown", "--dry-run", code=1)
+    assert "huge" in ran.out and "--force" in ran.err
+
+
 async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
     for name, folder in (("twin", "a"), ("twin", "b"), ("a" * 16, "")):
         body = {"text": f"{site.url}/x", "name": name, "defaults": {"dir": folder, "paused": True}}
