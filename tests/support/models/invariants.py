@@ -205,6 +205,8 @@ class Witness:
         """Check that a task fails at once if it has got the torrent of another one."""
 
         def torrent(row: Task | None) -> list[str]:
+            if row and row.spec.document:  # it counts instead of the link, and those of the tests have no info hash
+                return []
             is_active = row is not None and (row.seeding or row.state not in FINAL)
             return re.findall("btih:([0-9a-f]{40})", " ".join(row.spec.urls[:1]).lower()) if row and is_active else []
 
