@@ -199,6 +199,12 @@ class CopyKeeper:
 
     async def refresh_all(self, task_ids: list[str]) -> None:
         """Like `refresh`, for many tasks, but wait for the end. Raises `AriaClusterError`."""
+        faulty: list[str] = []
+
+        async def check(task: Task) -> None:
+            if (await self.work.check(task)).faults:
+                faulty.append(task.id)
+
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             copies = {
                 task.result.manifest: (task, copy)
@@ -212,10 +218,13 @@ class CopyKeeper:
             ]
             try:
                 if suspects:
-                    await run_all(*map(self.work.check, suspects))
+                    await run_all(*map(check, suspects))
             except BaseException:
                 self.notice(task.id for task in suspects)  # the check goes on, and makes the next one quick
                 raise
+        for task in map(self._replica.state.tasks.get, faulty):
+            if task and (copy := task.copy_in(self._files.folder)) and copy.state is CopyState.STORED:
+                raise NotReady("file_error.outdated")  # the report was refused, for example without a leader
 
     async def source(self, ref: FilesRef) -> Source:
         """Return the files of this folder that another node asks for."""

@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import suppress
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import FINAL, Task
 from ariacluster_node.files.copy_placement import repair_command
 from ariacluster_node.files.task_files import TaskFiles
@@ -13,7 +14,7 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.group_commands import awaits_confirmation, destinations_of, is_whole
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.concurrency import WakeEvent, in_turns
+from ariacluster_node.system.concurrency import WakeEvent, in_turns, race, run_all
 
 PAUSE_S, PAUSE_PER_FILE_S = 1.0, 0.001
 """Seconds between two looks at a group that is not whole."""
@@ -75,17 +76,28 @@ class GroupCompletion:
             await asyncio.sleep(POLL_S)
         self._running.discard(group_id)
 
+    def _keepers(self, group: Task) -> list[Member]:
+        state = self._replica.state
+        return [folders_of(state.members)[folder].keeper(group) for folder in destinations_of(state, group)]
+
     async def _look(self, group: Task) -> None:
-        replica, state = self._replica, self._replica.state
-        folders, destinations = folders_of(state.members), destinations_of(state, group)
-        if not (
-            replica.has_own_tasks and destinations and folders[destinations[0]].keeper(group).id == replica.node_id
-        ):
+        replica, keepers = self._replica, self._keepers(group)
+        if not (replica.has_own_tasks and keepers and keepers[0].id == replica.node_id):
             return
-        if not is_whole(state, group):
-            await self._repair(group, destinations)
-        elif await self._task_files.refresh_group(group, destinations) == set(destinations):
+
+        async def confirm() -> None:
+            await run_all(*(self._task_files.check_group_on(keeper, group.id) for keeper in keepers))
             await replica.change(ConfirmGroup(group.id, group.attempt))
+
+        async def wait_until_outdated() -> None:
+            while (current := self._waiting(group.id)) and self._keepers(current) == keepers:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
+
+        if is_whole(replica.state, group):
+            # With a time limit, a slow disk would start over forever.
+            await race(confirm(), wait_until_outdated())
+        else:
+            await self._repair(group, [keeper.folder for keeper in keepers])
 
     async def _repair(self, group: Task, destinations: list[str]) -> None:
         state, repairs = self._replica.state, self._repairs.setdefault(group.id, Counter())

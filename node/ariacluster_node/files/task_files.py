@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
@@ -127,24 +128,24 @@ class TaskFiles:
         stored = (folders.get(copy.folder) for copy in task.copies if copy.state is not CopyState.WANTED)
         await asyncio.gather(*(check(folder.keeper(task).id) for folder in stored if folder and not folder.is_lost))
 
-    async def refresh_group(self, group: Task, only: Collection[str] = ()) -> set[str]:
-        """Like `refresh`, for all files of a group, with one request to each folder or `only` to these. Return the folders
-        that have answered."""
+    async def refresh_group(self, group: Task) -> None:
+        """Like `refresh`, for all files of a group, with one request to each folder."""
         folders, files = folders_of(self._replica.state.members), self._replica.state.groups.get(group.id)
-        checked: set[str] = set()
 
-        async def check(folder: str) -> None:
+        async def check(keeper: Member) -> None:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(REFRESH_TIMEOUT_S + len(files.ids if files else ()) / REFRESHED_FILES_PER_S):
-                    if folder == self._stored_files.folder:
-                        await self.check_group(group.id)
-                    else:
-                        await self._peers.check_group(folders[folder].keeper(group).api_address, group.id)
-                        await self._replica.sync()
-                    checked.add(folder)
+                    await self.check_group_on(keeper, group.id)
 
-        await asyncio.gather(*(check(one) for one in only or folders if one in folders and not folders[one].is_lost))
-        return checked
+        await asyncio.gather(*(check(folder.keeper(group)) for folder in folders.values() if not folder.is_lost))
+
+    async def check_group_on(self, node: Member, group_id: str) -> None:
+        """Run `check_group` for that node's folder, and wait until this node has the result. Raises `AriaClusterError`."""
+        if node.folder == self._stored_files.folder:
+            await self.check_group(group_id)
+        else:
+            await self._peers.check_group(node.api_address, group_id)
+            await self._replica.sync()
 
     async def check_group(self, group_id: str) -> None:
         """Check the group's files in this node's folder, and let the table know what is wrong with them."""
