@@ -22,6 +22,7 @@ from ariacluster_node.state.commands import (
     Command,
     Complete,
     CompleteEarlier,
+    ConfirmGroup,
     Dismiss,
     Edit,
     Fail,
@@ -152,7 +153,7 @@ class LocalTable:
         return applied._replace(outcomes=tuple(next(outcomes) if one else refusal for one in is_allowed), events=())
 
     def _allows(self, command: Command) -> bool:
-        if isinstance(command, Submit):
+        if isinstance(command, Submit | ConfirmGroup):  # a target that has all files needs no other node
             return True
         if not isinstance(command, _LOCAL):
             return False
@@ -228,7 +229,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
     task = cluster.tasks[own.id]
     if own.is_group:
-        return task if task.attempt > own.attempt else replace(own, link_revision=task.link_revision)
+        return _merged_group(change.base, own, task)
     if task.state is not CANCELED or change.base.state is CANCELED:
         state = ClusterState()
         state.members, state.settings = cluster.members, cluster.settings
@@ -245,6 +246,18 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
     return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
+
+
+def _merged_group(base: Task, own: Task, known: Task) -> Task:
+    """Return a group with the edits of both sides, and the file count of the side that has listed it last."""
+    spec = replace(known.spec, **{name: getattr(own.spec, name) for name in _edited_fields(base, own, known)})
+    has_listed = own.attempt > base.attempt or not base.expected_files
+    latest = own if has_listed and own.attempt >= known.attempt else known
+    is_confirmed = any(
+        one.is_confirmed and (one.attempt, one.spec.deliver_to) == (latest.attempt, spec.deliver_to)
+        for one in (own, known)
+    )
+    return replace(latest, spec=spec, is_confirmed=is_confirmed, link_revision=known.link_revision)
 
 
 def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
@@ -339,8 +352,8 @@ def _with_progress(base: Task, own: Task, cluster: ClusterState, me: str) -> Tas
     return known if known.assigned_to == me else replace(known, spare_nodes=(*known.spare_nodes, me))
 
 
-def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
-    """Yield the commands that give the cluster's task the fields that the user has changed here."""
+def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
+    """Return the fields of the spec that the cluster's task takes from this node's."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
     if known.result is not None:
         # An edit of any other field would be refused as a whole.
@@ -353,6 +366,12 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
         # A mix could send the secrets of one side to the server or proxy of the other. No command brings an upload back.
         is_possible = own.spec.document in (None, known.spec.document)
         names = names | _REQUEST if is_possible else names - _REQUEST
+    return names
+
+
+def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
+    """Yield the commands that give the cluster's task the fields that the user has changed here."""
+    names = _edited_fields(base, own, known)
     current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
     if edited.urls != current.urls:
         yield Relink(base.id, edited.urls, edited.headers)
