@@ -1,18 +1,21 @@
 """Where finished files should end up: compare `deliver_to` and `copies` of a task with the folders that have its files."""
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.task_validation import has_document_link
-from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
+from ariacluster_node.state.cluster_state import INACTIVE, ClusterState, CopyFlag
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
+from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import (
     Folders,
     copies_with_files,
     has_nothing_to_deliver,
+    is_awaited,
     is_delivered,
     readers_of,
     required_folders,
@@ -23,13 +26,16 @@ from ariacluster_node.state.file_locations import (
 MIN_FOLLOWED_BYTES = 8_000_000
 """Larger files are copied while they still download. A smaller one is there before that pays."""
 
+SAMPLED_ERRORS = 16
+"""Failed copies of a group that are looked at in each folder. There may be 100,000, usually with one cause."""
+
 SOURCE_ERROR = "copy.source_error"
 """The message around an error of the sender, which another receiver would get, too."""
 
 
 def plan(
     task: Task, folders: Folders, free: Mapping[str, int], ranking: Sequence[str] | None = None
-) -> list[CopyCommand]:
+) -> list[CopyCommand | Retry]:
     """Return the next commands for one task. `free`: bytes of disk space by id of the folders whose nodes report no problem.
     `ranking`: for a file of a group, see `rank_folders`.
 
@@ -37,6 +43,8 @@ def plan(
     """
     if has_nothing_to_deliver(task, folders):
         return [LoseFiles(task.id)]
+    if task.state is TaskState.DELIVERING and _is_stranded(task, folders):
+        return [Retry(task.id)]
     is_delivering = task.delivery_due or task.result is None
     named = target_folders(task, folders) if is_delivering else []
     stored = stored_folders(task, folders)
@@ -48,7 +56,9 @@ def plan(
         if task.result is None and copy.folder in stored:
             return bool(task.spec.parent)  # the job says that the file stays with its downloader
         if copy.job is CopyJob.RULE and chosen is not None:
-            return copy.folder in chosen or copy.state is CopyState.STORED
+            # Its error keeps the folder from being chosen again before another one has taken over.
+            is_replaced = not copy.error or stored.issuperset(chosen)
+            return copy.folder in chosen or copy.state is CopyState.STORED or not is_replaced
         if copy.job is CopyJob.RULE:
             return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)
         return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
@@ -67,11 +77,20 @@ def plan(
     return [WantCopy(task.id, folder, CopyJob.RULE) for folder in lacking]
 
 
+def _is_stranded(task: Task, folders: Folders) -> bool:
+    """Return whether a folder waits for a file that only lost nodes have, and that another node can download. A pasted link
+    may work only once, so its retry is left to the user."""
+    if not (task.spec.listed and needs_download(task, folders) and is_awaited(task, folders)):
+        return False
+    nodes = (folder.members[0] for folder in folders.values() if folder.takes_files)
+    return any(node.may_run(task.spec.node, task.spec.tags.items()) for node in nodes)
+
+
 def rank_folders(state: ClusterState, group_id: str, folders: Folders, free: Mapping[str, int]) -> list[str] | None:
     """Return the folders that can keep a whole group, the best first; None if there is no such group.
 
     After its targets come those that keep most of its files. So the first choice reinforces itself, and every leader
-    makes the same one.
+    makes the same one. A folder that fails to store a file comes last.
     """
     group, files = state.tasks.get(group_id), state.groups.get(group_id)
     if group is None or files is None:
@@ -85,9 +104,13 @@ def rank_folders(state: ClusterState, group_id: str, folders: Folders, free: Map
         is_draining = folders[name].members[0].drain_until is not None
         return not folders[name].is_lost and (not is_draining or files.stored.get(name) == len(files.ids))
 
-    def rank(name: str) -> tuple[bool, int, int, str]:
+    def is_failing(name: str) -> bool:
+        failed = islice(files.flagged.get((name, CopyFlag.ERROR), ()), SAMPLED_ERRORS)
+        return any(_has_own_error(copy) for task_id in failed if (copy := state.tasks[task_id].copy_in(name)))
+
+    def rank(name: str) -> tuple[bool, bool, int, int, str]:
         kept = files.kept.get(name, 0)
-        return name not in named, -kept, -(files.stored if kept else free).get(name, 0), name
+        return name not in named, is_failing(name), -kept, -(files.stored if kept else free).get(name, 0), name
 
     return sorted(filter(is_suitable, folders), key=rank)
 
@@ -114,7 +137,8 @@ def repair_command(task: Task, folders: Folders, destinations: Sequence[str] = (
     on its way."""
     if task.state is not TaskState.COMPLETED or task.is_dry_run:
         return Retry(task.id) if task.state in INACTIVE else None
-    if not copies_with_files(task, folders):
+    # A move waits for its lost source, which may have the whole folder.
+    if not copies_with_files(task, folders) or (_is_stranded(task, folders) and not task.delivery_due):
         return Retry(task.id)
     for folder in destinations or required_folders(task, folders):
         if (copy := task.copy_in(folder)) is None or (copy.state is CopyState.DAMAGED and not copy.job):
@@ -165,11 +189,13 @@ def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set
     return candidates[: max(0, int(task.spec.copies) - len(expected))]
 
 
+def _has_own_error(copy: Copy) -> bool:
+    return bool(copy.error) and not copy.error.startswith(SOURCE_ERROR)
+
+
 def _coming(task: Task, folders: Folders) -> set[str]:
     """Return the folders that are getting the files, as far as it is up to them."""
-    healthy = (
-        copy.folder for copy in task.copies if copy.job and (not copy.error or copy.error.startswith(SOURCE_ERROR))
-    )
+    healthy = (copy.folder for copy in task.copies if copy.job and not _has_own_error(copy))
     return {folder for folder in healthy if folder in folders and folders[folder].takes_files}
 
 

@@ -52,6 +52,7 @@ from ariacluster_node.state.file_locations import (
     folders_of,
     has_duties,
     has_nothing_to_deliver,
+    is_awaited,
     is_delivered,
     may_drop,
     short_hash,
@@ -129,7 +130,7 @@ def add_files(
 
 def needs_download(task: Task, folders: Folders) -> bool:
     """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
-    is_stuck = task.state is TaskState.DELIVERING
+    is_stuck = task.state is TaskState.DELIVERING or (bool(task.spec.parent) and is_awaited(task, folders))
     return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
 
 

@@ -100,6 +100,12 @@ def required_folders(task: Task, folders: Folders) -> list[str]:
     return [folder for folder in named if folders[folder].takes_files] or named
 
 
+def is_awaited(task: Task, folders: Folders) -> bool:
+    """Return whether a target that takes files now waits for those of the task."""
+    waiting = {copy.folder for copy in task.copies if copy.job}
+    return any(folder in waiting and folders[folder].takes_files for folder in target_folders(task, folders))
+
+
 def is_delivered(task: Task, folders: Folders) -> bool:
     """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now."""
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)

@@ -4,7 +4,7 @@ An action runs to its end even if its client hangs up. If a crash or an election
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -42,7 +42,7 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.file_locations import folders_of, is_awaited
 from ariacluster_node.state.group_commands import INTERRUPTED, destinations_of, has_all_tasks, is_whole
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish, in_turns
@@ -63,9 +63,7 @@ _Commands = Callable[[Task], Iterable[Command]]
 class GroupActions:
     """The counterpart of `TaskActions` for groups. `refresh`: see `TaskFiles.refresh_group`."""
 
-    def __init__(
-        self, replica: Replica, submissions: Submissions, refresh: Callable[[Task], Awaitable[Collection[str]]]
-    ) -> None:
+    def __init__(self, replica: Replica, submissions: Submissions, refresh: Callable[[Task], Awaitable[None]]) -> None:
         self._replica = replica
         self._submissions = submissions
         self._refresh = refresh
@@ -201,7 +199,11 @@ class GroupActions:
         def commands(task: Task) -> Iterator[Command]:
             if repair := repair_command(task, folders):
                 yield repair
-            elif task.state is TaskState.DELIVERING or any(copy.error or copy.left_out for copy in task.copies):
+            elif (
+                task.state is TaskState.DELIVERING
+                or is_awaited(task, folders)
+                or any(copy.error or copy.left_out for copy in task.copies)
+            ):
                 yield Retry(task.id)
 
         done, group = await self._for_files(group, commands), self._find(group.id)

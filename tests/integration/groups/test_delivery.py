@@ -219,6 +219,21 @@ async def test_replacing_reaches_all_copies_and_spares_edits(cluster: Cluster, s
     assert edited.read_bytes() == b"edited"
 
 
+async def test_draining_target_gets_no_new_group_and_no_replaced_file_stays(cluster: Cluster, source: Source) -> None:
+    a, b, c = cluster.nodes
+    await ask(a, "POST", f"/nodes/{a.name}/drain")
+    try:
+        group = await source.add(a, node=b.name)
+        await completed(a, await source.add(a, deliver_to=None, dir=f"{source.name}-other"))
+        await task_when(a, group, lambda found: found["status"] == "delivering", "all files are downloaded")
+        source.files["config.json"] = b"second"
+        await ask(a, "PATCH", f"/tasks/{group['id']}", {"node": c.name})
+        await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+    finally:
+        await ask(a, "POST", f"/nodes/{a.name}/undrain")
+    await source.kept_by(1, cluster.nodes)
+
+
 async def test_nodes_that_share_a_folder_count_as_one(cluster: Cluster, source: Source) -> None:
     a = cluster.nodes[0]
     source.files |= {f"{n}/file": bytes(n) for n in range(30)}

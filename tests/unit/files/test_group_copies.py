@@ -1,9 +1,11 @@
 """The files of a group get the same folders, and a new version reaches all that keep the old one."""
 
+import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.task import CopyJob, CopyState, GroupSpec, Listed, TaskSpec, TaskState, spec_hash
 from ariacluster_node.files.copy_placement import rank_folders, repair_command
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.merge_rules import resolve_conflict
 from tests.support.models.copy_cluster import LINK, RESULT, CopyCluster
@@ -53,3 +55,45 @@ def test_old_download_cannot_complete_a_replaced_file() -> None:
     assert cluster.apply(c.Complete("t", 1, RESULT), c.CompleteEarlier("t", 1, "a", RESULT)) == ["stale_attempt"] * 2
     assert (cluster.task.size, cluster.jobs()) == (9, "bd")
     assert resolve_conflict(old, cluster.task) is cluster.task
+
+
+def test_file_on_a_lost_downloader_is_downloaded_again_once_its_target_is_ready() -> None:
+    cluster = downloaded("d")
+    cluster.apply(c.MarkLost("a", 1), c.MarkLost("b", 1))
+    assert cluster.jobs() == "b"
+    cluster.apply(c.MarkLost("b", 0))
+    cluster.jobs()
+    assert cluster.task.state is TaskState.PENDING
+
+
+def test_repair_does_not_wait_for_a_lost_copy() -> None:
+    cluster = downloaded("d")
+    cluster.settle()
+    cluster.report("b", CopyState.DAMAGED)
+    cluster.jobs()
+    cluster.apply(c.MarkLost("d", 1))
+    while command := repair_command(cluster.task, cluster.folders):
+        assert cluster.apply(command) == [None]
+    assert cluster.task.state is TaskState.PENDING
+
+
+def test_another_folder_takes_over_from_a_full_one() -> None:
+    cluster = downloaded("d")
+    cluster.free["c"] += 1
+    cluster.jobs()
+    cluster.report("d", CopyState.WANTED, error="storage.no_room")
+    assert cluster.settle() == "bc"
+
+
+@pytest.mark.parametrize(("target", "state"), [("b", TaskState.COMPLETED), ("c", TaskState.DELIVERING)])
+def test_target_completes_its_group_alone_without_undoing_an_edit(target: str, state: TaskState) -> None:
+    cluster, alone = downloaded("d"), downloaded("d")
+    assert cluster.settle() == alone.settle()
+    table = LocalTable(alone.state, alone.state.members["b"], {})
+    table.apply(c.Proposal(id="x", at=99, node="b", commands=(c.ConfirmGroup("g", 0),)), c.Refusal("no_quorum", ""))
+    assert alone.state.tasks["g"].state is TaskState.COMPLETED
+    spec = cluster.state.tasks["g"].spec
+    edited = replace(spec, deliver_to=target, copies=3)
+    cluster.apply(c.Edit("g", edited, spec_hash(spec)))
+    cluster.apply(*hand_over_commands(table.changes.values(), cluster.state, "b"))
+    assert (cluster.state.tasks["g"].spec, cluster.state.tasks["g"].state) == (edited, state)
