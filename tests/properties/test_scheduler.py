@@ -27,8 +27,9 @@ from ariacluster_node.state.commands import (
     Submit,
     UpdateSettings,
 )
-from ariacluster_node.state.origin_servers import origins_of, wanted_connections
+from ariacluster_node.state.origin_servers import Access, origins_of, wanted_connections
 from ariacluster_node.state.queue import overtakes
+from ariacluster_node.state.retry import counts_tries
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
@@ -195,8 +196,17 @@ class Situation:
             and not self.awaits_bytes(t)
         )
 
+    def reaches(self, node: str, task: Task) -> bool:
+        """Return False while the node waits for an unreachable origin, or tests it with another task."""
+        return counts_tries(task) or self.state.access_of(node, origins_of(task.spec), self.now) is not Access.NONE
+
     def could_take(self, node: str, task: Task) -> bool:
-        return self.takes_tasks(node) and self.suits(node, task) and self.surely_fits(node, task)
+        return (
+            self.takes_tasks(node)
+            and self.reaches(node, task)
+            and self.suits(node, task)
+            and self.surely_fits(node, task)
+        )
 
     def settle(self) -> list[Command]:
         """Decide and apply until nothing changes, checking one command at a time."""
@@ -245,6 +255,7 @@ class Situation:
     def _judge_assign(self, one: Assign, task: Task) -> None:
         assert task.not_before <= self.now, "before its time"
         assert self.may_ask(task), "its origin is on hold"
+        assert self.reaches(one.node, task), "its origin is unreachable"
         for origin in origins_of(task.spec):
             if limit := self.state.settings.limit_of(origin):
                 assert 0 < one.connections <= limit - self.connections(origin), "more connections than are left"
