@@ -5,9 +5,12 @@ matches a folder matches everything in it. Case matters.
 """
 
 import re
+from bisect import bisect
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
+from itertools import accumulate
+from operator import xor
 
 from ariacluster.domain.errors import InvalidInput
 
@@ -46,11 +49,11 @@ def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
         ends |= bit
         bit <<= 1
     stars = positions.pop("*", 0) | ends
-    sets = [token for token in positions if len(token) > 1]
+    bounds, in_sets = _index_sets({token: bits for token, bits in positions.items() if len(token) > 1})
 
     @lru_cache(10_000)
     def accepting(char: str) -> int:
-        return sum(positions.get(token, 0) for token in {char, "?", *(one for one in sets if _is_in_set(char, one))})
+        return positions.get(char, 0) | positions.get("?", 0) | in_sets[bisect(bounds, ord(char)) - 1]
 
     def matches(path: str) -> bool:
         reached = starts
@@ -62,9 +65,18 @@ def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
     return matches
 
 
-def _is_in_set(char: str, token: str) -> bool:
-    ranges = _RANGE.findall(token[1:-1].removeprefix("!"))
-    return any(first <= char <= (last or first) for first, last in ranges) != token.startswith("[!")
+def _index_sets(sets: dict[str, int]) -> tuple[list[int], list[int]]:
+    """Return the code points at which sets such as `[a-c]` begin or end, and the bits of the sets that match from each on."""
+    flips = defaultdict(int, {0: sum(bits for token, bits in sets.items() if token.startswith("[!"))})
+    for token, bits in sets.items():
+        end = 0
+        for first, last in sorted(_RANGE.findall(token[1:-1].removeprefix("!"))):
+            if (start := max(end, ord(first))) <= ord(last or first):  # ranges may overlap
+                end = ord(last or first) + 1
+                flips[start] ^= bits
+                flips[end] ^= bits
+    bounds = sorted(flips)
+    return bounds, list(accumulate((flips[bound] for bound in bounds), xor))
 
 
 def selector(include: Collection[str], exclude: Iterable[str]) -> Callable[[str], bool]:

@@ -8,7 +8,7 @@ from ariacluster.domain.path_patterns import escape, matcher
 
 def test_patterns_match_like_fnmatch() -> None:
     chance = random.Random(0)
-    tokens = [*"ab**?[]!", "a/b", "[a-c]", "[!a]", "[]]", "[a-]", "[*]"]
+    tokens = [*"ab**?[]!", "a/b", "[a-c]", "[!a]", "[]]", "[a-]", "[*]", "[ba-cb]", "[c-a]"]
     for _ in range(3_000):
         patterns = ["".join(chance.choices(tokens, k=chance.randint(1, 4))) for _ in range(chance.randint(0, 3))]
         path = "".join(chance.choices("aabbc/-*?[]!\n", k=chance.randint(1, 4)))
