@@ -576,5 +576,5 @@ def _replaces_listed(link: str, response: Response, seen: Version, *, is_page: b
     name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, response.url))
     if final not in (name, name.removesuffix(".html")):  # some servers hide this extension
         return True
-    is_static = seen.etag or seen.last_modified
-    return not error_pages.names_page(name) and (is_binary(name) or not is_static)
+    # Only a date shows that it is a file: web frameworks give an ETag to every page.
+    return not error_pages.names_page(name) and (is_binary(name) or not seen.last_modified)

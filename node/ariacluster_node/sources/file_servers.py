@@ -1,13 +1,9 @@
-"""Links, logins and limits that FTP and SFTP folders have in common."""
+"""Links and logins that FTP and SFTP folders have in common."""
 
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.url_parser import split
-from ariacluster_node.sources.walk import Child, Walk, check_count
-
-MAX_FOLDER_BYTES = 32 * 1024 * 1024
-"""Enough for 100,000 files with the longest names."""
+from ariacluster_node.sources.walk import Child, Walk
 
 
 def folder_link(walk: Walk) -> str:
@@ -29,16 +25,3 @@ def child_of(name: bytes, is_folder: bool, size: int | None = None, version: str
     """Return an entry whose link has the server's own bytes, whatever their encoding."""
     link = quote_from_bytes(name, safe="") + "/" * is_folder
     return Child(name.decode(errors="surrogateescape"), link, is_folder, size, version)
-
-
-class FolderLimit:
-    """Ends the listing of one folder before it fills the memory."""
-
-    def __init__(self) -> None:
-        self._entries = self._bytes = 0
-
-    def count(self, entry: bytes) -> None:
-        self._entries, self._bytes = self._entries + 1, self._bytes + len(entry)
-        check_count(self._entries)
-        if self._bytes > MAX_FOLDER_BYTES:
-            raise ListingFailed("listing.too_large")

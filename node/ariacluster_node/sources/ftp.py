@@ -13,10 +13,10 @@ from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.session import name_of_server
-from ariacluster_node.sources.file_servers import FolderLimit, child_of, folder_link, login_of
+from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import shown
-from ariacluster_node.sources.walk import Child, Walk
+from ariacluster_node.sources.walk import Child, FolderLimit, Walk
 from ariacluster_node.system.concurrency import in_turns
 
 MAX_INTERIM_REPLIES = 10

@@ -14,7 +14,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.paths import check_length, shown
 from ariacluster_node.sources.walk import Page, Walk
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
@@ -111,6 +111,7 @@ async def _check_access(walk: Walk) -> None:
 
 
 def _entry(folder: HubFolder, item: _Item) -> Entry:
+    check_length(item.path)
     prefix = folder.path and f"{folder.path}/"
     if not item.path.startswith(prefix):
         raise ListingFailed("listing.outside", path=shown(item.path))

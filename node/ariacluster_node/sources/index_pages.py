@@ -22,8 +22,17 @@ from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at, link_at
 from ariacluster_node.sources.interface import Entry, Listing
-from ariacluster_node.sources.paths import last_name, shown
-from ariacluster_node.sources.walk import CONNECTIONS, Child, Page, Walk, check_count, valid_size
+from ariacluster_node.sources.paths import check_length, last_name, shown
+from ariacluster_node.sources.walk import (
+    CONNECTIONS,
+    Child,
+    FolderLimit,
+    Page,
+    Walk,
+    check_count,
+    check_pages,
+    valid_size,
+)
 from ariacluster_node.state.retry import LOCAL_SERVER
 from ariacluster_node.system.concurrency import in_turns, run_all
 
@@ -97,17 +106,19 @@ async def list_index(walk: Walk, first: Page | None = None) -> Listing:
 
     async def parse(page: Page) -> list[Child]:
         children: dict[tuple[str, bool], Child] = {}
-        folder, known, unread = page.url, set[str](), list[str]()
+        folder, known, unread, limit = page.url, set[str](), list[str](), FolderLimit()
         while True:
             if not page.body or (is_generated and not is_index(page) and not _is_empty(page.body)):
                 raise ListingFailed("listing.hidden")
             async for found in _in_page(page, folder):
                 if isinstance(found, Child):
-                    children[found.name, found.is_folder] = found  # an icon may have the same link
-                    check_count(len(children))
+                    if (key := (found.name, found.is_folder)) not in children:  # an icon may have the same link
+                        limit.count(found.url)
+                    children[key] = found
                 elif (url := _further_page(walk, page, found)) not in known:
-                    walk.turn_page(url)
+                    limit.count(url)
                     known.add(url)
+                    check_pages(len(known), len(children))
                     unread.append(url)
             if not unread:
                 return list(children.values())
@@ -156,16 +167,23 @@ async def _in_html(page: Page, folder: str) -> AsyncIterator[Child | str]:
             size = int(token["size"]) if token["size"] else None
             if token["anchor"] and (target := _target_of(page, links, href, size)):
                 yield target
-            if _REL_NEXT.search(token["attributes"]):
+            if _REL_NEXT.search(token["attributes"]) and _may_continue(links, href):
                 yield href
+
+
+def _may_continue(links: FolderLinks, href: str) -> bool:
+    """Return whether a link with `rel="next"` can be a page of this folder, unlike a disabled button or the next chapter."""
+    link = split(href)
+    is_other_folder = link.path.endswith("/") and not link.query and links.below(link.path) is None
+    return not (is_other_folder or href.rstrip(";") in ("javascript:", "javascript:void(0)"))
 
 
 def _target_of(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | str | None:
     """Return the child that a link leads to, or the link if it turns the page. None if it sorts, or leads elsewhere."""
     link = split(href)
     is_same_server = name_of_server(href) == name_of_server(page.url) if link.host else not link.scheme
-    if is_same_server and (names := links.below(link.path)) is not None:
-        if not names and _PAGING.search(f"?{link.query}"):
+    if is_same_server and (names := links.below(link.path) if link.path else []) is not None:
+        if (not names or names[0].startswith("index.")) and _PAGING.search(f"?{link.query}"):
             return href
         is_child = names and names[1:] in ([], [DEFAULT_NAME])
         return child_at(names[0], len(names) > 1 or link.path.endswith("/"), size) if is_child else None
@@ -178,7 +196,7 @@ def _target_of(page: Page, links: FolderLinks, href: str, size: int | None) -> C
 
 
 async def _in_json(page: Page) -> AsyncIterator[Child]:
-    check_count(page.body.count(b'"name"'))
+    check_count(page.body.count(b"{") // 2)  # before they fill the memory; a name may have a brace, too
     try:
         entries = msgspec.json.decode(page.body, type=list[_JsonEntry])
     except (ValueError, msgspec.DecodeError, RecursionError):
@@ -186,6 +204,7 @@ async def _in_json(page: Page) -> AsyncIterator[Child]:
     if len(entries) == CADDY_FILE_LIMIT and entries[0].url:
         raise ListingFailed("listing.cut_off", most=CADDY_FILE_LIMIT)
     async for entry in in_turns(entries):
+        check_length(max(entry.name, entry.url, key=len))
         segment = entry.url.removeprefix("./").removesuffix("/") or quote(entry.name, safe="")
         child = child_at(segment, entry.is_dir or entry.type == "directory")
         # Caddy describes a symbolic link, not its target.
@@ -216,9 +235,10 @@ async def _with_size(walk: Walk, entry: Entry) -> Entry:
     response.close()
     size = valid_size(response.extent.size)
     found = version_of(response.headers, size, "", walk.session.clock.now())
-    is_static = (found.etag or found.last_modified) and not response.redirects
+    is_static = found.last_modified and not response.redirects
+    may_be_login = found.media_type in error_pages.HTML and not (is_static and error_pages.names_page(entry.path))
     # A script may answer HEAD with the length 0, or with that of a login page.
-    if found.encoding or (not is_static and (not size or found.media_type in error_pages.HTML)):
+    if found.encoding or may_be_login or not (is_static or size):
         return entry
     # A download records the ETag, which tells more than the date.
     return msgspec.structs.replace(entry, size=size, version="" if found.strong_etag else found.last_modified)

@@ -18,10 +18,15 @@ from ariacluster.domain.url_parser import split
 _RAW_BYTE = re.compile("[\udc80-\udcff]")
 
 
-def clean_path(path: str) -> str:
-    """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1."""
+def check_length(path: str) -> None:
+    """Raise `ListingFailed` if a path is too long. Call this first: encoding a huge one would block the node."""
     if len(path) > MAX_PATH_BYTES:
         raise ListingFailed("listing.long_path", path=shown(path))
+
+
+def clean_path(path: str) -> str:
+    """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1."""
+    check_length(path)
     return "/".join(map(_clean_name, path.split("/")))
 
 

@@ -19,10 +19,10 @@ from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
 from ariacluster_node.gateway.session import name_of_server
-from ariacluster_node.sources.file_servers import FolderLimit, child_of, folder_link, login_of
+from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import shown
-from ariacluster_node.sources.walk import MAX_PAGE_BYTES, Child, Walk
+from ariacluster_node.sources.walk import MAX_PAGE_BYTES, Child, FolderLimit, Walk
 from ariacluster_node.system.concurrency import race
 
 _HOST_KEYS = "ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,ssh-ed25519,rsa-sha2-512,rsa-sha2-256,ssh-rsa"

@@ -30,6 +30,9 @@ MAX_KEPT_CHARS = 400 * MAX_ENTRIES
 MAX_PAGE_BYTES = 96 * 1024 * 1024
 """WebDAV takes up to 900 bytes for a file, and a folder may have 100,000."""
 
+MAX_FOLDER_BYTES = 32 * 1024 * 1024
+"""Enough for 100,000 files with the longest names."""
+
 MAX_TOTAL_BYTES = 1024 * 1024 * 1024
 
 SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
@@ -88,6 +91,19 @@ class _Folder(NamedTuple):
     loop: str = ""
 
 
+class FolderLimit:
+    """Ends the listing of one folder before it fills the memory."""
+
+    def __init__(self) -> None:
+        self._entries = self._bytes = 0
+
+    def count(self, entry: bytes | str) -> None:
+        self._entries, self._bytes = self._entries + 1, self._bytes + len(entry)
+        check_count(self._entries)
+        if self._bytes > MAX_FOLDER_BYTES:
+            raise ListingFailed("listing.too_large")
+
+
 class Walk:
     """The listing of a group's folder. Its methods raise `ListingFailed` at a limit or a name that can't be used."""
 
@@ -142,9 +158,10 @@ class Walk:
 
     def turn_page(self, token: str) -> None:
         """Count a further page, by its token or link."""
-        if hash(token) in self._pages or len(self._pages) >= SPARE_PAGES + len(self.entries) // FILES_PER_PAGE:
+        if hash(token) in self._pages:
             raise ListingFailed("listing.endless")
         self._pages.add(hash(token))
+        check_pages(len(self._pages), len(self.entries))
 
     def add(self, entry: Entry) -> None:
         """Add a file with its path as the server has it. Only a selected file must have a valid path."""
@@ -238,6 +255,12 @@ def check_count(entries: int) -> None:
     """Raise `ListingFailed` if a listing can't have so many entries."""
     if entries > MAX_ENTRIES:
         raise ListingFailed("listing.too_many", most=MAX_ENTRIES)
+
+
+def check_pages(pages: int, entries: int) -> None:
+    """Raise `ListingFailed` if so few entries can't need so many further pages."""
+    if pages > SPARE_PAGES + entries // FILES_PER_PAGE:
+        raise ListingFailed("listing.endless")
 
 
 def _enter(folder: _Folder, children: Sequence[Child]) -> _Folder:

@@ -4,10 +4,11 @@ from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.url_parser import split
 from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.walk import Child, Page, Walk, check_count
+from ariacluster_node.sources.walk import Child, FolderLimit, Page, Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
 
 _ROOT, _PROPERTY = "multistatus", "propstat/prop/"
+_COLLECTION = f"{_PROPERTY}resourcetype/collection"
 
 
 async def fetch_properties(walk: Walk, url: str) -> Page:
@@ -24,23 +25,25 @@ async def list_webdav(walk: Walk, first: Page | None = None) -> Listing:
 
 
 async def _parse(page: Page) -> list[Child]:
-    links, children = FolderLinks(page.url), []
+    links, children, limit = FolderLinks(page.url), [], FolderLimit()
     async for element, fields in read_records(page.body, _ROOT):
         if element != "response":
             continue
         # Only the path counts: behind a reverse proxy, a server names its internal address.
         path = split(fields.get("href", "").strip()).path
         names = links.below(path)
-        is_folder = f"{_PROPERTY}resourcetype/collection" in fields or path.endswith("/")
+        is_folder = _COLLECTION in fields or path.endswith("/")
         if names != []:
             size = to_size(fields.get(f"{_PROPERTY}getcontentlength", ""))
             # Apache marks an ETag as weak only while the file is new.
             version = fields.get(f"{_PROPERTY}getetag") or fields.get(f"{_PROPERTY}getlastmodified", "")
             segment = "/".join(names or ["..", path.strip("/")])  # the walk refuses all but a single name
             children.append(child_at(segment, is_folder, size, version.strip().removeprefix("W/")))
-            check_count(len(children))
+            limit.count(children[-1].url)
         elif " 200" not in fields.get("status", " 200"):  # such as 507 for a listing that the server has cut off
             raise ListingFailed("listing.malformed")
+        elif _COLLECTION not in fields and " 200" not in fields.get("propstat/status", " 200"):
+            raise ListingFailed("listing.malformed")  # the server refuses the folder, which would look empty
         elif not is_folder:
             raise NotAFolder("listing.no_folder")
     return children

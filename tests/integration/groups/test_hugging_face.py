@@ -169,6 +169,7 @@ async def test_file_that_contradicts_its_listing_fails(node: Node) -> None:
         "unsized.html": redirect("/login"),
         "subfolder": redirect("/d/subfolder/"),
         "generated": Response(200, HTML, PAGE),
+        "tagged.csv": Response(200, HTML | {"ETag": 'W/"1"'}, PAGE),
     }
     async with scripted(folder(files, sizes)) as server:
         failed = await errors(node, group := await add(node, f"{server.url}/d/", "failed", name="wrong"))

@@ -140,12 +140,40 @@ async def test_redirect_to_this_machine_is_refused(path: str) -> None:
         (index("a", extra='<a rel="nofollow next" href="?x=1&amp;y">'), "/d/?x=1&y"),
         (index("a", extra="<link href=/more/2 rel=next>"), "/more/2"),
         (index("a", "?page=1", "./?page=2#top", "../?page=3"), "/d/?page=2"),
+        (index("a", "index.php?page=2"), "/d/index.php?page=2"),
         (Response(200, HTML | {"Link": '<?x>; rel="next"'}, index("a").body), "/d/?x"),
     ],
 )
 async def test_index_is_read_page_by_page(first: Response, second: str) -> None:
     assert list(await listed(site({"/d/": first, second: index("/d/b", "/d/?page=1")}))) == ["a", "b"]
     assert "listing.failed" in await failure(site({"/d/": first, second: Response(403)}))
+
+
+async def test_query_turns_the_page_of_a_link_without_a_slash() -> None:
+    script = site({"/d/s": index("s/a", "?page=2"), "/d/s?page=2": index("s/b")})
+    assert list(await listed(script, rest="s")) == ["a", "b"]
+
+
+@pytest.mark.parametrize("link", ["javascript:void(0)", "../chapter-2/"])
+async def test_next_link_that_is_no_page_of_the_folder_is_ignored(link: str) -> None:
+    assert list(await listed(site({"/d/": index("a", extra=f'<a rel=next href="{link}">')}))) == ["a"]
+
+
+async def test_each_folder_has_its_own_limit_of_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(walk, "SPARE_PAGES", 1)
+    assert list(await listed(site({"/d/": index("s/", "?page=1"), "/d/s/": index("a", "?page=1")}))) == ["s/a"]
+
+
+async def test_names_of_one_folder_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(walk, "MAX_FOLDER_BYTES", 5)
+    assert "listing.too_large" in await failure(lambda _: index("abc", "def"))
+    assert "listing.too_large" in await failure(lambda _: properties("/d/abc", "/d/def"))
+
+
+async def test_refused_webdav_folder_is_not_empty() -> None:
+    refused = b"<href>/d/s/</href><propstat><status>HTTP/1.1 403 Forbidden</status></propstat>"
+    page = Response(207, body=b"<multistatus><response>%b</response></multistatus>" % refused)
+    assert "listing.subfolder" in await failure(site({"/d/": properties("/d/a", "/d/s/"), "/d/s/": page}))
 
 
 async def test_next_page_on_another_server_is_refused() -> None:
@@ -161,6 +189,7 @@ async def test_login_page_is_no_folder_and_gives_no_size() -> None:
     login = {"/login/": Response(200, HTML | {"ETag": '"1"'}, b'<a href="terms.pdf">')}
     assert "listing.redirected" in await failure(site(login | {"/d/": redirect("/login/")}))
     assert (await listed(site(login | {"/d/": index("a"), "/d/a": redirect("/login/")})))["a"].size is None
+    assert (await listed(site({"/d/": index("a"), "/d/a": login["/login/"]})))["a"].size is None
 
 
 async def test_changed_names_are_marked() -> None:
