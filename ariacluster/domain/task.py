@@ -328,7 +328,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def is_passing(self) -> bool:
-        """Whether the files of a task with `deliver_to` are on their way out, or here only because of their download."""
+        """Whether the files of a task with `deliver_to` are being removed, or are here only because of their download."""
         return self.surplus or (self.original and not (self.delivered or self.job or self.arrived_at))
 
 

@@ -373,7 +373,7 @@ class Aria2Methods:
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
         task_ids += [task_id for task_id in state.seeding if state.tasks[task_id].seeding is seeding]
-        # The hidden files of groups stay for good, and some clients purge every minute.
+        # The hidden files of groups are never removed, and some clients purge every minute.
         commands = [command(task_id) for task_id in task_ids if task_id not in state.hidden]
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         if any(outcome and outcome.code == NoQuorum.code for outcome in outcomes):

@@ -344,7 +344,7 @@ class EventHub:
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
         )
-        # Small files finish before they report a speed, but their group is active all the same.
+        # Small files finish before they report a speed, but their group is still active.
         speeds = Counter({group.id: 0 for group in state.all_groups() if group.state is TaskState.DOWNLOADING})
         for task_id, speed in running:
             speeds[task_id] += speed

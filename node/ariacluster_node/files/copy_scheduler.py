@@ -102,7 +102,7 @@ class CopyScheduler:
             self._next_full_check, self._available = now + FULL_CHECK_S, available
             due.update(self._lacking)
             async for task in in_turns(map(state.tasks.get, list(state.hidden))):
-                if task and not task.spec.parent:  # the files of a group stay hidden for good
+                if task and not task.spec.parent:  # the files of a group stay hidden
                     due.add(task.id)
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):

@@ -296,7 +296,7 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
 
 
 class ReplaceFile(msgspec.Struct, frozen=True, tag="replace_file"):
-    """Download a group's file anew with another spec, whatever its state. In each folder, the old file stays until the new one
+    """Download a group's file again with another spec, whatever its state. In each folder, the old file stays until the new one
     replaces it. `expected_hash`: see `Edit`."""
 
     task: str

@@ -125,7 +125,7 @@ class AddDialog:
             request = msgspec.structs.replace(request, include=include, exclude=exclude)
         result = await client.add_group(request)
         if failed := form.get("failed_task"):
-            with suppress(AriaClusterError):  # the group is added all the same
+            with suppress(AriaClusterError):  # the group is added anyway
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], state=["failed"]))
             ui.navigate.to(f"/tasks/{result.task.id}")
         changes = result.changes
