@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import NamedTuple
 
 import msgspec
@@ -91,6 +92,10 @@ def bytes_of(entries: list[Entry]) -> int:
     return sum(entry.size or 0 for entry in entries)
 
 
+def _parents(path: str) -> Iterator[str]:
+    return accumulate(path.split("/")[:-1], "{}/{}".format)
+
+
 def _paths(entries: list[Entry]) -> Paths:
     return Paths(
         count=len(entries), total_bytes=bytes_of(entries), paths=[one.path for one in entries[:MAX_NAMED_PATHS]]
@@ -111,8 +116,8 @@ class Planner:
         """Plan the selected files of a folder; for a sync also those of earlier requests. Raises `ListingFailed`."""
         assert plan.spec.group is not None
         is_selected = path_patterns.selector(plan.spec.group.include, plan.spec.group.exclude)
-        is_excluded, prefix = path_patterns.matcher(plan.spec.group.exclude), f"{plan.spec.path}/"
-        tasks = {task.spec.path.removeprefix(prefix): task async for task in in_turns(await self._tasks_of(plan))}
+        is_excluded = path_patterns.matcher(plan.spec.group.exclude)
+        tasks = await self._tasks_by_path(plan)
         undecided: list[tuple[Task, Entry]] = []
         async for entry in in_turns(listing.entries):
             if is_wanted := is_selected(entry.path):
@@ -130,17 +135,16 @@ class Planner:
         plan.gone = [
             Entry(path=path, url="", size=tasks[path].size) async for path in in_turns(tasks) if is_selected(path)
         ]
-        # A missing file that is gone or no longer wanted would keep the group from ever completing.
-        folders = folders_of(self.replica.state.members)
-        async for task in in_turns(tasks.values() if plan.selected else ()):
-            if isinstance(repair_command(task, folders), Retry):
-                plan.repairs.append(Remove(task.id))
+        if tasks and plan.selected:
+            await self._remove_obstacles(plan, tasks)
         left = iter(undecided)
         try:
             async with asyncio.timeout(LISTING_TIMEOUT_S):
                 await run_all(*(self._ask_server(plan, left) for _ in range(MAX_PER_SERVER)))
         except TimeoutError:
             raise ListingFailed("group.slow_comparison") from None
+        if plan.changed and not plan.replaces and plan.known and (old := plan.known.spec.group):
+            plan.spec = replace(plan.spec, group=replace(plan.spec.group, revision=old.revision))
 
     async def add_links(self, plan: Plan, text: str, defaults: TaskCreate) -> None:
         """Plan a list of links. Raises `InvalidInput` for its first invalid line."""
@@ -186,6 +190,29 @@ class Planner:
             None, map(state.tasks.get, list(files.ids.values()) if (files := state.groups.get(plan.id)) else ())
         )
 
+    async def _tasks_by_path(self, plan: Plan) -> dict[str, Task]:
+        """Return the group's files. If both sides of a partition have added one, plan to remove the task that is behind."""
+        tasks: dict[str, Task] = {}
+        prefix = f"{plan.spec.path}/"
+        async for task in in_turns(await self._tasks_of(plan)):
+            if (other := tasks.setdefault(path := task.spec.path.removeprefix(prefix), task)) is not task:
+                tasks[path], extra = sorted(
+                    (other, task), key=lambda one: (one.state is not TaskState.COMPLETED, one.updated_at)
+                )
+                plan.repairs.append(Remove(extra.id))
+        return tasks
+
+    async def _remove_obstacles(self, plan: Plan, unwanted: dict[str, Task]) -> None:
+        """Plan to remove the tasks that would keep the group from ever completing: their file is missing, or the source has
+        turned a file into a folder or the reverse. The files stay on the disk."""
+        folders = folders_of(self.replica.state.members)
+        new = {entry.path for entry in plan.new}
+        covered = {one async for path in in_turns(new) for one in _parents(path) if one in unwanted}
+        async for path, task in in_turns(unwanted.items()):
+            is_in_the_way = path in covered or not new.isdisjoint(_parents(path))
+            if is_in_the_way or isinstance(repair_command(task, folders), Retry):
+                plan.repairs.append(Remove(task.id))
+
     async def _ask_server(self, plan: Plan, files: Iterator[tuple[Task, Entry]]) -> None:
         """Compare the files by their validators, because the listing has no exact versions."""
         async for task, entry in in_turns(files):
@@ -208,8 +235,10 @@ class Planner:
 
     def _add_known(self, plan: Plan, task: Task, entry: Entry, is_changed: bool) -> None:
         repair = repair_command(task, folders_of(self.replica.state.members))
-        has_file = task.result is not None and not isinstance(repair, Retry)
-        if is_changed and has_file:
+        # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.
+        is_pinned = bool(plan.spec.group and plan.spec.group.revision)
+        has_version = (task.result is not None or is_pinned) and not isinstance(repair, Retry)
+        if is_changed and has_version:
             plan.changed.append(entry)
         elif is_changed or repair:
             plan.retried.append(entry)
@@ -219,7 +248,7 @@ class Planner:
         # A download takes the current link, which may have a new password or commit. A local one needs a permission for it.
         spec = self._stored(plan, entry) if entry.url else task.spec
         is_outdated = is_changed or spec.urls != task.spec.urls or plan.local_servers
-        if (is_changed and plan.replaces) if has_file else is_outdated:
+        if (is_changed and plan.replaces) if has_version else is_outdated:
             plan.downloads.append(Download(spec, task.id))
         elif repair:
             plan.repairs.append(repair)

@@ -27,7 +27,7 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
-from ariacluster_node.state.group_commands import has_all_tasks, refuse_submit
+from ariacluster_node.state.group_commands import has_all_tasks, is_whole, refuse_submit
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.credential_detection import added_secrets, has_same_route
 from ariacluster_node.tasks.actions import TaskActions
@@ -259,7 +259,10 @@ class Groups:
             attempt, group = plan.known.attempt + 1, self.task_actions.find(plan.id)
             if group.spec != (spec := replace(group.spec, group=submit.spec.group)):
                 await self.replica.change(Edit(plan.id, spec, spec_hash(group.spec)))
-            if not (plan.downloads or plan.repairs) and has_all_tasks(group, self.replica.state.groups[plan.id]):
+            # The rule for `copies` may have begun a repair already, which the plan then lacks.
+            state = self.replica.state
+            lacks_files = group.state is TaskState.COMPLETED and not is_whole(state, group)
+            if not (plan.downloads or plan.repairs or lacks_files) and has_all_tasks(group, state.groups[plan.id]):
                 return
             paused = paused or group.state is TaskState.PAUSED
             await self.replica.change(OpenGroup(plan.id, attempt))
@@ -284,7 +287,7 @@ class Groups:
             for one in downloads
         ]
         commands: list[Command] = [
-            ReplaceFile(one.task, one.spec, spec_hash(tasks[one.task].spec)) if one.task in tasks else one
+            ReplaceFile(one.task, one.spec, spec_hash(tasks[one.task].spec), one.paused) if one.task in tasks else one
             for one in await self._permitted(plan, submits)
         ]
         for refusal in filter(None, await self.replica.propose_many(commands, at_once=2)):

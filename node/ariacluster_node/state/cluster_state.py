@@ -136,8 +136,8 @@ class GroupFiles(TaskList):
 
     def __init__(self) -> None:
         super().__init__()
-        self.by_path: dict[str, str] = {}
-        """Ids of the listed files by `TaskSpec.path`."""
+        self.by_path: dict[str, tuple[str, ...]] = {}
+        """Ids of the listed files by `TaskSpec.path`. Both sides of a partition may have added one."""
         self.total_bytes = self.downloaded_bytes = self.recorded_bytes = self.unsized_count = 0
         self.stored: dict[str, int] = {}
         """The number of intact copies in each folder."""
@@ -172,14 +172,14 @@ class GroupFiles(TaskList):
     def add(self, task: Task) -> None:
         super().add(task)
         if task.spec.listed:
-            self.by_path[task.spec.path] = task.id
+            self.by_path[task.spec.path] = tuple(sorted([*self.by_path.get(task.spec.path, ()), task.id]))
         _count(self.copy_rules, str(task.spec.copies), 1)
         self._count(task, 1)
 
     def remove(self, task: Task) -> None:
         super().remove(task)
-        if self.by_path.get(task.spec.path) == task.id:
-            del self.by_path[task.spec.path]
+        if others := tuple(one for one in self.by_path.pop(task.spec.path, ()) if one != task.id):
+            self.by_path[task.spec.path] = others
         _count(self.copy_rules, str(task.spec.copies), -1)
         self._count(task, -1)
 

@@ -302,6 +302,7 @@ class ReplaceFile(msgspec.Struct, frozen=True, tag="replace_file"):
     task: str
     spec: TaskSpec
     expected_hash: int
+    paused: bool = False
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):

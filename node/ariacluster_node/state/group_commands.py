@@ -48,7 +48,7 @@ def refuse_submit(state: ClusterState, command: Submit) -> Outcome:
     group = state.tasks.get(spec.parent)
     if spec.group or not (group and group.is_group) or group.expected_files or group.attempt != command.group_attempt:
         return CHANGED
-    if spec.listed and (known := state.groups[group.id].by_path.get(spec.path)):
+    if spec.listed and (known := min(state.groups[group.id].by_path.get(spec.path, ()), default="")):
         return Refusal("duplicate", message("refused.duplicate", id=known, state=state.tasks[known].state), known)
     return None
 

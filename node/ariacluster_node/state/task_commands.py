@@ -354,7 +354,8 @@ def _replace_file(state: ClusterState, task: Task, command: ReplaceFile, at: int
     if spec_hash(old) != command.expected_hash or not is_same_file:
         return Refusal("conflict", message("refused.edited", id=command.task))
     fields = _reset_attempts(task, new) | {"not_before": _not_before(new.not_before, at)}
-    return state.transition(file_commands.outdated(state, task, new), "replace", at, **fields)
+    state.transition(file_commands.outdated(state, task, new), "replace", at, **fields)
+    return _pause(state, state.tasks[task.id], Pause(task.id), at) if command.paused else None
 
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:

@@ -219,6 +219,27 @@ async def test_replacing_reaches_all_copies_and_spares_edits(cluster: Cluster, s
     assert edited.read_bytes() == b"edited"
 
 
+@pytest.mark.parametrize(("old", "new"), [("x", "x/y"), ("x/y", "x")])
+async def test_file_that_gives_way_leaves_the_group(cluster: Cluster, source: Source, old: str, new: str) -> None:
+    a, source.files = cluster.nodes[0], {old: b"old"}
+    group = await completed(a, await source.add(a))
+    source.files = {new: b"new"}
+    await source.add(a, paused=True)
+    assert [one["name"] for one in await ask(a, "GET", f"/tasks?group={group['id']}")] == [new]
+    assert files_in(source.on(a)) == {old: b"old"}
+
+
+async def test_sync_waits_for_a_repair_that_has_begun(cluster: Cluster, source: Source) -> None:
+    a = cluster.nodes[0]
+    group = await completed(a, await source.add(a, copies="all"))
+    await source.kept_by(3, cluster.nodes)
+    source.put(a, "config.json", b"edited")
+    await ask(a, "POST", f"/groups/{group['id']}/sync", {"dry_run": True})
+    await task_when(a, group, lambda found: found["delivering"], "the repair has begun")
+    assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["task"]["status"] == "delivering"
+    await delete(a, group)
+
+
 async def test_draining_target_gets_no_new_group_and_no_replaced_file_stays(cluster: Cluster, source: Source) -> None:
     a, b, c = cluster.nodes
     await ask(a, "POST", f"/nodes/{a.name}/drain")

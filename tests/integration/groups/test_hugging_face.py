@@ -86,6 +86,19 @@ async def test_new_commit_downloads_only_the_files_that_differ(node: Node) -> No
     assert content(node.downloads / "synced") == later
 
 
+@pytest.mark.parametrize("replace", [False, True])
+async def test_paused_model_takes_a_new_commit_only_on_request(node: Node, replace: bool) -> None:
+    async with hub(f"org/paused-{replace}", {}) as served:
+        request, old = {"url": f"hf://org/paused-{replace}", "hub": served.site.url}, served.commit({"a": b"old"})
+        await node.post("/groups", request | {"defaults": {"paused": True}})
+        new = served.commit({"a": b"new"})
+        group = (await node.post("/groups", request | {"replace": replace}))[1]["task"]
+        assert (group["group"]["revision"], group["status"]) == (new if replace else old, "paused")
+        await node.post(f"/tasks/{group['id']}/resume")
+        await Cluster([node]).finished([group["id"]])
+    assert content(node.downloads / f"paused-{replace}") == {"a": b"new" if replace else b"old"}
+
+
 async def test_link_selects_data_set_revision_and_path(node: Node) -> None:
     async with hub("datasets/org/set", {"en/a.csv": b"main"}) as served:
         served.commit({"en/a.csv": b"a", "en/x/b.csv": b"b", "english": b"c"}, "refs/pr/1")

@@ -66,6 +66,12 @@ def test_file_on_a_lost_downloader_is_downloaded_again_once_its_target_is_ready(
     assert cluster.task.state is TaskState.PENDING
 
 
+def test_path_stays_taken_when_one_of_its_two_tasks_is_removed() -> None:
+    cluster = downloaded("d")
+    assert not any(cluster.apply(c.ImportTask(replace(cluster.task, id="u")), c.Remove("u"), c.OpenGroup("g", 1)))
+    assert cluster.apply(c.Submit("v", FILE, group_attempt=1)) == ["duplicate"]
+
+
 def test_repair_does_not_wait_for_a_lost_copy() -> None:
     cluster = downloaded("d")
     cluster.settle()
