@@ -129,9 +129,20 @@ async def _read_folder(client: asyncssh.SFTPClient, url: str) -> list[Child]:
                     found = await client.stat(path + name)
             if found.type in (FILE, FOLDER, UNKNOWN) and name not in (b".", b".."):
                 children.append(child_of(name, found.type == FOLDER, found.size, str(found.mtime or "")))
+        if not children:
+            await _check_access(client, path)
     except asyncssh.SFTPError as error:
         raise _refusal(error) from None
     return children
+
+
+async def _check_access(client: asyncssh.SFTPClient, folder: bytes) -> None:
+    """OpenSSH shows a folder as empty if the user may read it, but not enter it."""
+    try:
+        await client.stat(folder + b".")
+    except asyncssh.SFTPError as error:
+        if isinstance(error, asyncssh.SFTPPermissionDenied):  # other servers may not know the name "."
+            raise
 
 
 def _path_of(url: str) -> bytes:

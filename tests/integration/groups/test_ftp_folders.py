@@ -37,7 +37,7 @@ async def servers(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Ser
     for name, data in FILES.items():
         (served / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
         (served / "tree" / name).write_bytes(data)
-    for folder in (served / "loop", served / "endless", home / ".ssh"):
+    for folder in (served / "loop", served / "endless", served / "closed", home / ".ssh"):
         folder.mkdir()
     links = {"tree/to folder": "-l [x]*", "tree/to file": NAMES[0], "tree/broken": "nothing", "loop/again": "."}
     for name, target in links.items():
@@ -106,6 +106,10 @@ async def test_login_comes_from_the_request_and_never_from_the_node(servers: Ser
 async def test_other_host_key_is_refused(servers: Servers) -> None:
     refusal = await servers.preview(f"{servers.links['sftp']}/", options={"ssh-host-key-md": "md5=" + "0" * 32})
     assert "doesn't match" in refusal["detail"]
+
+
+async def test_sftp_folder_that_cannot_be_entered_is_not_empty(servers: Servers) -> None:
+    assert "Permission denied" in (await servers.preview(f"{servers.links['sftp']}/closed/"))["detail"]
 
 
 async def test_endless_sftp_folder_is_refused(servers: Servers) -> None:

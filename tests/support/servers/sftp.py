@@ -20,6 +20,11 @@ class Server(asyncssh.SSHServer):
         return (user, password) == ("ada", "right")
 
 class Files(asyncssh.SFTPServer):
+    def stat(self, path):
+        if path.endswith(b"closed/."):
+            raise asyncssh.SFTPPermissionDenied("Permission denied")
+        return super().stat(path)
+
     async def scandir(self, path):
         while b"endless" in path:
             yield asyncssh.SFTPName(b"x" * 1000, b"x", asyncssh.SFTPAttrs(permissions=0o100644))
@@ -46,7 +51,8 @@ class Sftp(NamedTuple):
 
 @asynccontextmanager
 async def origin(served: Path, work: Path) -> AsyncIterator[Sftp]:
-    """Serve a folder to `ada:right`, and to anybody with any key. The listing of a folder named `endless` never ends."""
+    """Serve a folder to `ada:right`, and to anybody with any key. The listing of a folder named `endless` never ends, and
+    one named `closed` can't be entered."""
     port = ports.free_port()
     async with processes.running([sys.executable, "-c", _SERVER, str(port), served], work, name="sftp") as process:
         await process.wait_for_text(" ready")
