@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import AriaClusterError, Conflict, Duplicate, InvalidInput, NotEnoughSpace, by_code
 from ariacluster.domain.task import GroupSpec, Task, TaskSpec, TaskState, spec_hash
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -29,7 +29,7 @@ from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
 from ariacluster_node.state.group_commands import has_all_tasks, is_whole, refuse_submit
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.credential_detection import added_secrets, has_same_route
+from ariacluster_node.system.credential_detection import added_secrets, has_same_route, is_encrypted
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions
@@ -198,9 +198,12 @@ class Groups:
         return replace(self.credentials.decrypt(spec), group=group)
 
     def _find(self, spec: TaskSpec) -> Task | None:
-        """Return the oldest group with this link, and with this name and `dir` if they are given."""
-        source = _source_of(self.credentials.encrypt(spec))
+        """Return the oldest group with this link, and with this user, name and `dir` if they are given."""
+        spec = self.credentials.encrypt(spec)
+        source, user = _source_of(spec), _user_of(spec)
         groups = (one for one in self.replica.state.all_groups() if _source_of(one.spec) == source)
+        # A server may show each account its own files under the same link.
+        groups = (one for one in groups if not user or _user_of(one.spec) in ("", user))
         return next(
             (one for one in groups if spec.out in (None, one.spec.out) and spec.dir in ("", one.spec.dir)), None
         )
@@ -308,6 +311,14 @@ def _patch_of(request: GroupCreate) -> TaskPatch:
 
 def _source_of(group: TaskSpec) -> list[str]:
     return [normalize_url(url).rstrip("/") for url in group.urls]
+
+
+def _user_of(group: TaskSpec) -> str:
+    """Return the user name of an encrypted spec; empty if it is a token, which may be renewed."""
+    link = split("".join(group.urls))
+    option = "http-user" if link.scheme.startswith("http") else "ftp-user"
+    user = decoded((link.login or "").partition(":")[0]) or group.options.get(option, "")
+    return "" if is_encrypted(user) else user
 
 
 def _with_listing(spec: TaskSpec, listing: Listing) -> TaskSpec:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.errors import Duplicate, InvalidInput
 from ariacluster.domain.task import FailureKind, Priority, Result, Task
 from ariacluster.protocol.groups import GroupCreate, GroupResult, SyncRequest
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -65,6 +65,15 @@ async def test_host_key_changes_only_with_the_password(node: SiteNode, password:
     await add(node, link := f"sftp://user:{password}@one/d/", defaults=defaults)
     specs = map(node.submissions.request_of, node.replica.state.tasks.values())
     assert {one.urls[0]: one.options for one in specs} == {link + name: defaults.options for name in ("", "x", "y")}
+
+
+async def test_folder_of_another_account_is_another_group(node: SiteNode) -> None:
+    await add(node, "ftp://ada:secret@one/d/")
+    with pytest.raises(Duplicate):
+        await add(node, "ftp://bob:secret@one/d/")
+    with pytest.raises(Duplicate):
+        await add(node, "ftp://one/d/", defaults=TaskCreate(options={"ftp-user": "bob"}))
+    assert (await add(node, "ftp://bob:secret@one/d/", name="other")).created
 
 
 async def test_repeated_request_finishes_an_interrupted_edit(node: SiteNode) -> None:
