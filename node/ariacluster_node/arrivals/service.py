@@ -56,6 +56,8 @@ class Arrivals:
         self._arrived: dict[str, str] = {}
         self._due: dict[str, Task] = {}
         """Whole tasks, because a client may remove one as soon as it is completed."""
+        self._due_files: dict[str, list[Task]] = {}
+        """The files of the groups among them, for the same reason."""
         self._must_scan = True
         self._changed, self._queued = WakeEvent(), WakeEvent()
         self._is_enabled = bool(settings.on_arrival) and not settings.witness
@@ -73,10 +75,13 @@ class Arrivals:
     def _on_applied(self, applied: ApplyResult | None) -> None:
         self._must_scan |= applied is None
         folder = self._stored_files.folder
+        due: dict[str, Task] = {}
         for before, after in applied.changes if applied else ():
             is_new = has_arrived(after, folder) and not has_arrived(before, folder)
             if after and is_new and (whole := self._replica.state.tasks.get(after.spec.parent or after.id)):
-                self._due[whole.id] = whole
+                due[whole.id] = whole
+        self._due |= due
+        self._due_files |= {task.id: files for task in due.values() if (files := self._files_if_whole(task))}
         if self._due or self._must_scan:
             self._changed()
 
@@ -95,6 +100,7 @@ class Arrivals:
 
     async def _queue_arrivals(self) -> None:
         due, self._due = self._due, {}
+        due_files, self._due_files = self._due_files, {}
         if self._must_scan:
             self._must_scan = False
             due |= self._replica.state.tasks
@@ -103,7 +109,7 @@ class Arrivals:
         arrivals = []
         async for known in in_turns(due.values()):
             task = self._replica.state.tasks.get(known.id, known)
-            parts = await self._arrived_parts(task)
+            parts = await self._arrived_parts(task, due_files.get(task.id))
             manifests = {
                 part.result.manifest: part.id
                 async for part in in_turns(parts)
@@ -134,19 +140,22 @@ class Arrivals:
         for manifest in gone:
             del self._arrived[manifest]
 
-    async def _arrived_parts(self, task: Task) -> list[Task]:
+    async def _arrived_parts(self, task: Task, files: list[Task] | None) -> list[Task]:
         """Return a single task, or the tasks of a group's files, if all have arrived."""
-        state, folder = self._replica.state, self._stored_files.folder
-        if task.spec.parent or not has_arrived(task, folder):
+        if task.spec.parent:
             return []
-        if not task.is_group:
-            return [task]
-        files = state.groups.get(task.id)
+        parts = (files or self._files_if_whole(task)) if task.is_group else [task]
+        async for part in in_turns(parts):
+            if not has_arrived(part, self._stored_files.folder):
+                return []
+        return parts
+
+    def _files_if_whole(self, group: Task) -> list[Task]:
+        state, folder = self._replica.state, self._stored_files.folder
+        files = state.groups.get(group.id) if group.state is TaskState.COMPLETED else None
         if not (files and files.stored.get(folder) == files.kept.get(folder) == len(files.ids)):
             return []
-        ids = list(files.ids.values())
-        parts = [one async for one in in_turns(map(state.tasks.get, ids)) if one and has_arrived(one, folder)]
-        return parts if len(parts) == len(ids) else []
+        return list(map(state.tasks.__getitem__, state.file_ids(group.id)))
 
     async def _describe(self, task: Task, parts: list[Task]) -> Arrival:
         files: list[str] = []

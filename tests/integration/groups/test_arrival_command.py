@@ -1,8 +1,10 @@
 """The command that a node runs when a download has arrived. The tests share two nodes."""
 
 import secrets
+import sqlite3
 import sys
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -140,3 +142,14 @@ async def test_crash_standalone_mode_and_a_new_setting_repeat_nothing(site: Site
         tasks.append(await site.add(other))
     await wait_for_runs(other, tasks[1])
     assert (runs(other, tasks[0]), len(runs(other, alone))) == ([], 1)
+
+
+async def test_command_runs_for_a_group_that_is_removed_at_once(site: Site) -> None:
+    node = site.cluster.nodes[0]
+    with closing(sqlite3.connect(node.data / "arrivals.sqlite")) as database:
+        database.execute("BEGIN IMMEDIATE")  # the node stays busy with the first arrival
+        await site.add(node)
+        group = (await node.post("/groups", {"name": "brief", "text": f"{site.url}/file"}))[1]["task"]["id"]
+        await Cluster([node]).finished([group])
+        await node.call("DELETE", f"/tasks/{group}")
+    assert len(await site.all_runs(node, group)) == 1
