@@ -89,7 +89,7 @@ async def time_program(target: Path, *command: str) -> float:
 async def compare_programs(work: Path, what: str, url: str, rounds: int) -> list[Line]:
     """Alternate between a new node, `rclone copy` and `aria2c -i`, and compare the medians.
 
-    aria2c gets a list of the files, so its time is the least that a node could need.
+    aria2c gets a list of the files, so it needs no listing.
     """
     paths = [path.relative_to(work / "served/set") for path in (work / "served/set").rglob("*.bin")]
     (work / "links").write_text("".join(f"{url}{path}\n out={path}\n" for path in paths))
@@ -98,7 +98,9 @@ async def compare_programs(work: Path, what: str, url: str, rounds: int) -> list
     programs: dict[str, Callable[[Path], Awaitable[float]]] = {
         "node": lambda target: time_node(target, url),
         "rclone": lambda target: time_program(target, *rclone, str(target)),
-        "aria2c": lambda target: time_program(target, aria2c, "-q", f"-j{TRANSFERS}", f"-i{work}/links", f"-d{target}"),
+        "aria2c": lambda target: time_program(
+            target, aria2c, "-q", "--file-allocation=none", f"-j{TRANSFERS}", f"-i{work}/links", f"-d{target}"
+        ),
     }
     times = defaultdict(list)
     for name, run in rounds * [*programs.items()]:
@@ -222,7 +224,7 @@ async def huge(work: Path, count: int) -> list[Line]:
             group = (
                 await timed(f"add {count:,} files", client.add_group(GroupCreate(url=server.url("huge/"))))
             ).task.id
-            await timed("open the list in the web app", open_page(tab, "/tasks", "huge"))
+            await timed("start the web app and open the list", open_page(tab, "/tasks", "huge"))
             await timed("open the group's files", open_page(tab, f"/tasks/{group}", ".bin"))
             await timed("download", asyncio.sleep(20))
             for action in ("pause", "delete"):
