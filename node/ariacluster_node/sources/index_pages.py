@@ -47,7 +47,9 @@ CADDY_FILE_LIMIT = 10_000
 
 # Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
 _TOKEN = re.compile(
-    rb"""<(?:(?P<anchor>a)|link)\s(?P<attributes>(?:[^<>"']{1,16384}+|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,32}+)>
+    rb"""<(?:(?P<anchor>a)|link)\s(?P<attributes>(?:
+            [^<>=]{1,16384}+ | =\s{0,99}+(?:"[^"]{0,16384}+"|'[^']{0,16384}+'|(?!["'])[^\s<>]{0,16384}+)
+        ){1,48}+)>
         (?:[^<]{0,1024}+</a>\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
     | (?P<skipped><!--(?!-?>)|<script\b) | .[^<]{0,65536}+""",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,

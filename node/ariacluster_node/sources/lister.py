@@ -3,11 +3,11 @@
 import asyncio
 import importlib
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task import FailureKind, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster_node.gateway.error_pages import HTML
@@ -122,10 +122,20 @@ def _may_be_prefix(error: GatewayError) -> bool:
 
 
 async def _as_webdav(walk: Walk) -> Source | None:
-    with suppress(GatewayError):
-        if (page := await fetch_properties(walk, walk.link)).body:
-            return partial(list_webdav, first=page)
-    return None
+    try:
+        page = await fetch_properties(walk, walk.link)
+    except GatewayError as error:
+        # The status alone doesn't tell, because a proxy may give it for any method that it doesn't know.
+        if error.kind is FailureKind.THROTTLED and await _announces_webdav(walk):
+            raise
+        return None
+    return partial(list_webdav, first=page) if page.body else None
+
+
+async def _announces_webdav(walk: Walk) -> bool:
+    with suppress(GatewayError), closing(await walk.session.get(walk.link, {}, method="OPTIONS")) as response:
+        return "DAV" in response.headers  # RFC 4918, section 10.1
+    return False
 
 
 async def _as_s3(walk: Walk) -> Source | None:

@@ -176,6 +176,18 @@ async def test_refused_webdav_folder_is_not_empty() -> None:
     assert "listing.subfolder" in await failure(site({"/d/": properties("/d/a", "/d/s/"), "/d/s/": page}))
 
 
+async def test_quote_in_an_unquoted_link_is_part_of_the_name() -> None:
+    page = index(extra="<a href=it's>x</a><a href=a='b>x</a><a href = 'c>d'>x</a>")
+    assert list(await listed(site({"/d/": page}))) == ["a='b", "c>d", "it's"]
+
+
+async def test_busy_webdav_server_is_not_listed_by_its_index_page() -> None:
+    responses = {"PROPFIND": Response(503), "OPTIONS": Response(200, {"DAV": "1"})}
+    assert "failure.overloaded" in await failure(lambda request: responses.get(request.method, index("a")))
+    responses["OPTIONS"] = Response(503)
+    assert list(await listed(lambda request: responses.get(request.method, index("a")))) == ["a"]
+
+
 async def test_next_page_on_another_server_is_refused() -> None:
     assert "listing.redirected" in await failure(lambda _: index("a", extra='<a rel=next href="//other.test/d/">'))
 
