@@ -68,7 +68,7 @@ class GroupAdder:
             if not is_folder:
                 if (preview := await self._detect(client, request)) is None:
                     return False
-                self._offer(link, preview)
+                self._offer(preview)
                 request = replace(request, listing=preview.listing)
             if task.options.get(PAUSE_METADATA) == "true":
                 raise InvalidInput("`--choose-files` is for torrents. For a folder, use `--dry-run` and `--include`.")
@@ -102,7 +102,7 @@ class GroupAdder:
                 return None
             raise
 
-    def _offer(self, link: str, preview: GroupPreview) -> None:
+    def _offer(self, preview: GroupPreview) -> None:
         """Raise `InvalidInput` unless the user wants the folder."""
         found = f"a folder with {describe_files(preview)}"
         if can_ask(self.output):
@@ -110,8 +110,8 @@ class GroupAdder:
             if confirm("Download the whole folder?"):
                 return
         page = " To save only its page, add `--out index.html`." if preview.source == "index" else ""
-        command = f"group sync {preview.group}" if preview.group else f"add --recursive {shlex.quote(link)}"
-        raise InvalidInput(f"This is {found}. To download it, run `ariacluster {command}`.{page}")
+        advice = f"run `ariacluster group sync {preview.group}`" if preview.group else "add it again with `--recursive`"
+        raise InvalidInput(f"This is {found}. To download it, {advice}.{page}")
 
     async def _send(self, client: NodeClient, request: GroupCreate) -> None:
         output = self.output

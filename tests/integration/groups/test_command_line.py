@@ -103,7 +103,7 @@ async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
 async def test_link_to_a_folder_is_offered(site: Site) -> None:
     link, page = site.publish("offered", {"a": "1"}), site.publish("page", {"index.html": "<p>Hello"})
     ran = await site.run("add", link, page, "--paused", "-o", "json", code=1)
-    assert f"ariacluster add --recursive {link}" in ran.err
+    assert "again with `--recursive`" in ran.err and ran.err.count(link) == 1
     assert [task["urls"] for task in json.loads(ran.out)] == [[page]]
     await site.run("add", link, "--out", "offered.html", "--wait")
 
