@@ -79,10 +79,12 @@ def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
             totals.append(f"{format_count(files.count)} {label}{size}")
     totals = [*(totals or ["Nothing new"]), f"{format_count(changes.unchanged_count)} unchanged"]
     unverified = plural(changes.unverified_count, "file")
+    mixed = plural(changes.mixed_count, "file")
     notes = {
         f"The server gives no checksum or date for {unverified}, so a change may go unnoticed.": changes.unverified_count,
         "Changed files keep their old content. Use --replace to download them again.": changes.changed.count
         and not replace,
+        f"Warning: you get {mixed} from a newer commit. The model may not work without --replace.": changes.mixed_count,
         "Files that are gone from the source stay in your folder.": changes.gone.count,
     }
     return [

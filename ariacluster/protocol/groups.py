@@ -59,7 +59,8 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     """How the source differs from a group. `new` files are downloaded, and so are `retried` ones, which have failed or are
     missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay.
     `renamed`: those of the new files whose path at the source can't be used, by the path that they get.
-    `unverified_count`: those of the unchanged files for which the server gave no checksum, date or ETag to compare."""
+    `unverified_count`: those of the unchanged files for which the server gave no checksum, date or ETag to compare.
+    `mixed_count`: files that come from the latest commit of a model, while its changed files keep an older one."""
 
     new: Paths = Paths()
     retried: Paths = Paths()
@@ -68,6 +69,7 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     renamed: Paths = Paths()
     unchanged_count: int = 0
     unverified_count: int = 0
+    mixed_count: int = 0
 
 
 class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):

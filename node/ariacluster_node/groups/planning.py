@@ -65,6 +65,7 @@ class Plan:
     gone: list[Entry] = field(default_factory=list)
     unchanged_count: int = 0
     unverified_count: int = 0
+    mixed_count: int = 0
     excluded_count: int = 0
     downloads: list[Download] = field(default_factory=list)
     repairs: list[Command] = field(default_factory=list)
@@ -84,6 +85,7 @@ class Plan:
             renamed=_paths([entry for entry in self.new if entry.is_renamed]),
             unchanged_count=self.unchanged_count,
             unverified_count=self.unverified_count,
+            mixed_count=self.mixed_count,
         )
 
 
@@ -145,6 +147,7 @@ class Planner:
             raise ListingFailed("group.slow_comparison") from None
         if plan.changed and not plan.replaces and plan.known and (old := plan.known.spec.group):
             plan.spec = replace(plan.spec, group=replace(plan.spec.group, revision=old.revision))
+            plan.mixed_count = len(plan.downloads) if old.revision else 0
 
     async def add_links(self, plan: Plan, text: str, defaults: TaskCreate) -> None:
         """Plan a list of links. Raises `InvalidInput` for its first invalid line."""

@@ -96,6 +96,16 @@ async def test_only_selected_files_are_replaced(
     assert (await node.groups.sync("d", SyncRequest())).changes.changed.paths == later
 
 
+@pytest.mark.parametrize(("replace", "count"), [(False, 1), (True, 0)])
+async def test_files_of_two_commits_are_reported(node: SiteNode, replace: bool, count: int) -> None:
+    assert isinstance(node.groups.lister, FakeLister)
+    for commit, names in (("1", "x"), ("2", "xy")):
+        entries = [Entry(path=name, url=f"{LINK}{commit}/{name}", version=commit) for name in names]
+        node.groups.lister.listings[LINK] = Listing(source="index", name="d", entries=entries, revision=commit)
+        result = await node.groups.add(GroupCreate(url=LINK, replace=replace), by_owner=False)
+    assert result.changes.mixed_count == count
+
+
 async def test_canceled_files_leave_unless_they_are_selected(node: SiteNode) -> None:
     await add(node)
     await node.task_actions.run_action("cancel", "d")

@@ -99,4 +99,5 @@ def change_rows(changes: Changes) -> list[dict[str, Any]]:
     rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
     rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
     rows.append(("unverified", changes.unverified_count, 0, []))
+    rows.append(("mixed", changes.mixed_count, 0, []))
     return [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]
