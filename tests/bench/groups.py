@@ -238,7 +238,7 @@ async def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench groups", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="a tenth of the files and bytes")
     parser.add_argument("--only", action="append", choices=PARTS, help="run only this part")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds against rclone")
+    parser.add_argument("--rounds", type=int, default=1, help="rounds against rclone")
     parser.add_argument("--shards", type=int, default=2, help="large files of the model")
     arguments = parser.parse_args()
     scale, parts = 1 if arguments.quick else 10, arguments.only or PARTS
