@@ -1,7 +1,6 @@
 """Ask origin servers about a task without downloading it."""
 
 import asyncio
-import contextlib
 from typing import Protocol
 from weakref import WeakValueDictionary
 
@@ -48,8 +47,8 @@ class OriginProbe(Protocol):
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         """Return what the first HTTP link says about the file. None if it doesn't confirm one in time, and for documents."""
 
-    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
-        """Return whether no origin server accepts a connection. False if the task uses a proxy or has no server."""
+    async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
+        """Return a message if no origin server accepts a connection. Empty if the task uses a proxy or has no server."""
 
 
 class HttpOriginProbe:
@@ -80,17 +79,21 @@ class HttpOriginProbe:
         name = name or name_after_redirect(link, response.url) or DEFAULT_NAME
         return Probe(size=0 if version.encoding else version.size, validator=version.validator, name=name)
 
-    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
+    async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
         servers = [target for target in map(split, spec.urls) if target.port]
+        reason = ""
         for target in servers:
             if self._network.proxy_for(target, spec.options, local_servers):
-                return False
-            with contextlib.suppress(GatewayError):
+                return ""
+            try:
                 route = await self._network.route(target, spec.options, local_servers)
                 _, writer = await self._network.open_stream(route, target, ANSWER_TIMEOUT_S, ANSWER_TIMEOUT_S)
+            except GatewayError as error:
+                reason = reason or error.message
+            else:
                 writer.transport.abort()
-                return False
-        return bool(servers)
+                return ""
+        return reason
 
 
 def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:

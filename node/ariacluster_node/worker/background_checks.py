@@ -34,10 +34,10 @@ class CheckKind(Enum):
 
 
 class CheckResult(NamedTuple):
-    """`probe` is None if no server could be asked or none had to be. `unreachable`: all servers refuse connections."""
+    """`probe` is None if no server could be asked or none had to be. `connection_error`: see `OriginProbe`."""
 
     probe: Probe | None
-    unreachable: bool = False
+    connection_error: str = ""
     document: Document | None = None
 
 
@@ -55,8 +55,8 @@ class DecryptingOriginProbe:
             log.info("origin check skipped", reason=error.detail)
             return None
 
-    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
-        return await self._origin_probe.is_unreachable(spec, local_servers=local_servers)
+    async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
+        return await self._origin_probe.connection_error(spec, local_servers=local_servers)
 
 
 class BackgroundChecks:
@@ -135,10 +135,10 @@ class BackgroundChecks:
                 return CheckResult(None)
             if kind is CheckKind.SERVERS:
                 async with self._slots:
-                    unreachable = await self._origin_probe.is_unreachable(
+                    reason = await self._origin_probe.connection_error(
                         task.spec, local_servers=self._local_servers(task)
                     )
-                    return CheckResult(None, unreachable)
+                    return CheckResult(None, reason)
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
                 return CheckResult(await self._origin_probe.probe(task.spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):

@@ -292,8 +292,8 @@ class ActionRunner:
             answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
                 return []
-            if answer.unreachable:  # this node couldn't continue the download either
-                return [attempt_failed(task, retry.NO_CONNECTION, "failure.unreachable")]
+            if answer.connection_error:  # this node couldn't continue the download either
+                return [attempt_failed(task, retry.NO_CONNECTION, answer.connection_error)]
         if self._replica.is_assigned_here(task):
             self._handoffs.begin(task)
             self._staging.entries[task.id] = StagingFolder(None)

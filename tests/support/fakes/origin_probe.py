@@ -48,8 +48,8 @@ class FakeOriginProbe:
             self.in_flight -= 1
         return self.answers.get(url, self.otherwise)
 
-    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
-        return self.all_away
+    async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
+        return "Connection refused" if self.all_away else ""
 
 
 def _link(spec: TaskSpec) -> str | None:

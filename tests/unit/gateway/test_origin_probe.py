@@ -96,18 +96,18 @@ async def test_local_servers_are_not_probed(host: str) -> None:
     async with scripted(lambda _: Response()) as server:
         local = spec(server.url.replace("127.0.0.1", host))
         assert await origins.probe(local) is None
-        assert await origins.is_unreachable(local)
+        assert await origins.connection_error(local)
     await network.close()
     assert server.requests == []
 
 
 async def test_server_is_down_if_all_its_addresses_fail(origins: HttpOriginProbe) -> None:
     closed = f"http://127.0.0.1:{free_port()}/x"
-    assert await origins.is_unreachable(spec(closed, "http://no-such-host.invalid/x"))
+    assert "refused" in await origins.connection_error(spec(closed, "http://no-such-host.invalid/x"))
     async with scripted(lambda _: Response()) as server:
-        assert not await origins.is_unreachable(spec(closed, server.url))
-    assert not await origins.is_unreachable(TaskSpec(urls=(closed,), options={"all-proxy": "http://127.0.0.1:1"}))
-    assert not await origins.is_unreachable(spec("magnet:?xt=urn:btih:" + 40 * "a"))
+        assert not await origins.connection_error(spec(closed, server.url))
+    assert not await origins.connection_error(TaskSpec(urls=(closed,), options={"all-proxy": "http://127.0.0.1:1"}))
+    assert not await origins.connection_error(spec("magnet:?xt=urn:btih:" + 40 * "a"))
 
 
 async def test_concurrent_probes_are_limited_per_server(origins: HttpOriginProbe) -> None:

@@ -10,10 +10,22 @@ import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.peer_client import FilesRef
 from ariacluster_node.files import peer_transfers
 from ariacluster_node.files.copy_work import MAX_TRANSFERS
-from ariacluster_node.state.commands import Assign, Cancel, Move, Release, SetNodeLimits, Submit, Unregister
+from ariacluster_node.state.commands import (
+    Assign,
+    Cancel,
+    Fail,
+    Move,
+    Release,
+    SetNodeLimits,
+    Start,
+    Submit,
+    Unregister,
+)
+from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import BLOCK_BYTES
 from ariacluster_node.worker import handoff, health
@@ -356,3 +368,15 @@ async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, 
             listed.set()
         await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A].get("f") == (None if is_lost else b"12345")
+
+
+async def test_target_that_cannot_reach_the_server_reports_its_own_error(site: FakeSite) -> None:
+    source, target = await site.up("ab")
+    target.origin_probe.all_away = True
+    await site.commit(Submit(A, SPEC), Assign(A, 1, source.me.id, ""), Start(A, 1))
+    await site.commit(Fail(A, 1, FailureKind.UNREACHABLE, NO_CONNECTION, "No route to host", 0.0))
+    site.clock.advance(60)
+    async with working(target):
+        await site.commit(Assign(A, 2, target.me.id, "", transfer=True))
+        await until(lambda: len(target.task(A).failures) == 2)
+    assert target.task(A).failures[-1].message == "Connection refused"
