@@ -2,11 +2,11 @@
 
 import asyncio
 import os
-import select
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from multiprocessing.connection import wait
 from pathlib import Path
 
 import pytest
@@ -56,7 +56,8 @@ class Logind:
 
     @property
     def is_locked(self) -> bool:
-        return self._lock is not None and not select.select([self._lock], [], [], 0)[0]
+        # `select` fails for descriptors above 1023, which a long test run can reach.
+        return self._lock is not None and not wait([self._lock], 0)
 
     async def announce(self, *, sleeps: bool, to: str = "") -> None:
         """Broadcast `PrepareForSleep`, or send it `to` one connection, which any user could do."""
