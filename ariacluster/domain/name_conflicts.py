@@ -36,12 +36,12 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
         return self.overwrites or self.outdated_attempt > 0
 
 
-def naming_of(task: Task, group: Task | None, *, is_destination: bool, is_passing: bool = False) -> Naming:
+def naming_of(task: Task, group: Task | None, *, is_destination: bool, is_temporary: bool = False) -> Naming:
     """Return the task's rules for one folder. `is_destination`: the user expects the files there, unlike a further copy.
-    `is_passing`: they only wait there for their delivery, so any name will do."""
+    `is_temporary`: they only wait there for their delivery, so any name will do."""
     depth = group.spec.path.count("/") if group else None
     naming = Naming(added_at=task.created_at, outdated_attempt=task.outdated_attempt, group_depth=depth)
-    if is_passing:
+    if is_temporary:
         return naming
     spec = task.spec
     overwrites, renames = (

@@ -36,7 +36,7 @@ def escape(path: str) -> str:
 def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
     """Return a function that tells whether one of the patterns matches a path.
 
-    `fnmatch` can take the product of both lengths. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which
+    `fnmatch` can take quadratic time. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which
     reads a path once: each bit stands for a position in a pattern.
     """
     positions: defaultdict[str, int] = defaultdict(int)

@@ -327,8 +327,8 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     changed_at: int = 0
 
     @property
-    def is_passing(self) -> bool:
-        """Whether the files of a task with `deliver_to` are being removed, or are here only because of their download."""
+    def is_temporary(self) -> bool:
+        """True if the copy is surplus, or is the downloader's and only waits for its delivery to `deliver_to`."""
         return self.surplus or (self.original and not (self.delivered or self.job or self.arrived_at))
 
 

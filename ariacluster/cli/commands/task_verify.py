@@ -103,13 +103,13 @@ async def verify(
 async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource]:
     """Start the checks, and return the tasks as they were before."""
     tasks = {task.id: task for task in [await client.task(ref) for ref in refs]}
-    before = await _open_groups(client, tasks.values())
+    before = await _expand_groups(client, tasks.values())
     for task_id in tasks:
         await client.run_action(task_id, "verify")
     return list(before.values())
 
 
-async def _open_groups(client: NodeClient, tasks: Iterable[TaskResource]) -> dict[str, TaskResource]:
+async def _expand_groups(client: NodeClient, tasks: Iterable[TaskResource]) -> dict[str, TaskResource]:
     """Return the tasks by id, with the downloaded files of each group in its place."""
     found: dict[str, TaskResource] = {}
     for task in tasks:
@@ -124,7 +124,7 @@ async def _open_groups(client: NodeClient, tasks: Iterable[TaskResource]) -> dic
 async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
     """Like `_start_given`, for the matching tasks that have files."""
     found = client.each_task(states=matching.state, node=matching.node or "", tags=matching.tag, q=matching.q)
-    tasks = await _open_groups(client, [task async for task in found if task.group or _copies(task)])
+    tasks = await _expand_groups(client, [task async for task in found if task.group or _copies(task)])
     ids, started = list(tasks), []
     for start in range(0, len(ids), MAX_IDS):
         started += (await client.bulk_action("verify", TaskFilter(ids=ids[start : start + MAX_IDS]))).done

@@ -40,7 +40,7 @@ def has_arrived(task: Task | None, folder: str) -> bool:
     if (own := stored.pop(folder, None)) is None:
         return task.is_group
     # The downloader's copy of a single task is surplus after the delivery, but stays if `copies` needs it.
-    is_leaving = own.is_passing if task.spec.parent else may_drop(task, folder, stored)
+    is_leaving = own.is_temporary if task.spec.parent else may_drop(task, folder, stored)
     return not is_leaving and all(copy.replaces != folder for copy in task.copies)
 
 

@@ -126,8 +126,8 @@ def _for_group(task: Task, chosen: Sequence[str], stored: set[str]) -> list[str]
     def needs_job(copy: Copy | None) -> bool:
         if copy is None or copy.job or copy.left_out:
             return copy is None
-        is_passing = copy.state is CopyState.STORED and copy.original and not (copy.delivered or copy.arrived_at)
-        return is_passing or copy.state is CopyState.DAMAGED
+        is_temporary = copy.state is CopyState.STORED and copy.original and not (copy.delivered or copy.arrived_at)
+        return is_temporary or copy.state is CopyState.DAMAGED
 
     return [folder for folder in chosen if stored and needs_job(task.copy_in(folder))]
 

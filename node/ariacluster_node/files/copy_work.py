@@ -325,7 +325,7 @@ class CopyWork:
             await self.delete(task.id, task.result.manifest, proof)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
-        """Delete those files of an attempt that has lost which a copy of the task has, too, or has replaced on request."""
+        """Delete the files of a superseded attempt if a copy of the task has them, too, or has replaced them on request."""
         assert task.result is not None
         pair = manifest_id, task.result.manifest
         has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
@@ -336,8 +336,8 @@ class CopyWork:
         own = await self._contents(manifest_id)
         _, proof = await self._proof(task, stored, own, {}, needed=1)
         old = await self._files.from_manifests(lambda manifests: manifests.get(manifest_id))
-        was_passing = old and task.spec.listed and not old.naming.is_exact
-        if old and was_passing and old.attempt <= task.outdated_attempt:
+        was_temporary = old and task.spec.listed and not old.naming.is_exact
+        if old and was_temporary and old.attempt <= task.outdated_attempt:
             proof = proof._replace(contents=own)
         await self._replica.sync()  # otherwise that attempt might be the newer one
         if self._current(task.id).result != task.result:

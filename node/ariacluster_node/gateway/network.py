@@ -96,7 +96,7 @@ class Route(NamedTuple):
     """The server's name or address for the proxy."""
 
     def to_peer_of(self, writer: asyncio.StreamWriter) -> "Route":
-        """Return the way for FTP's data connections. A name may have several addresses, and only one expects them."""
+        """Return the route for FTP's data connections. A name may have several addresses, and only one expects them."""
         peer = (writer.get_extra_info("peername") or [""])[0]
         return self._replace(addresses=[peer]) if peer in self.addresses else self
 

@@ -146,7 +146,7 @@ class _Client:
         ]
 
     async def _follow(self, name: bytes, path: bytes) -> Line:
-        """Find out where a symbolic link leads. A broken one is no file."""
+        """Find out where a symbolic link leads. A broken one is skipped."""
         if (await self._ask(b"CWD", path)).code < 300:
             return Line(name, "folder")
         reply = await self._ask(b"SIZE", path)

@@ -181,7 +181,7 @@ def _may_continue(links: FolderLinks, href: str) -> bool:
 
 
 def _target_of(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | str | None:
-    """Return the child that a link leads to, or the link if it turns the page. None if it sorts, or leads elsewhere."""
+    """Return the child that a link leads to, or the link if it leads to another page. None if it sorts, or leads elsewhere."""
     link = split(href)
     is_same_server = name_of_server(href) == name_of_server(page.url) if link.host else not link.scheme
     if is_same_server and (names := links.below(link.path) if link.path else []) is not None:

@@ -125,7 +125,7 @@ async def _read_folder(client: asyncssh.SFTPClient, url: str) -> list[Child]:
             name, found = os.fsencode(entry.filename), entry.attrs
             limit.count(name)
             if found.type in (LINK, UNKNOWN):
-                with suppress(asyncssh.SFTPNoSuchFile):  # a broken link is no file
+                with suppress(asyncssh.SFTPNoSuchFile):  # a broken link is skipped
                     found = await client.stat(path + name)
             if found.type in (FILE, FOLDER, UNKNOWN) and name not in (b".", b".."):
                 children.append(child_of(name, found.type == FOLDER, found.size, str(found.mtime or "")))

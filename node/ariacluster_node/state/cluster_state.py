@@ -204,7 +204,7 @@ class GroupFiles(TaskList):
                 _count(self.stored, copy.folder, sign)
             if copy.state not in (CopyState.WANTED, CopyState.DAMAGED):
                 _count(self.bytes_by_folder, copy.folder, size)
-            if not copy.is_passing:
+            if not copy.is_temporary:
                 _count(self.kept, copy.folder, sign)
             for flag in _flags_of(copy):
                 ids = self.flagged.setdefault((copy.folder, flag), set())

@@ -151,7 +151,7 @@ def outdated(state: ClusterState, task: Task, spec: TaskSpec) -> Task:
     jobs = tuple(
         Copy(folder=one.folder, state=CopyState.WANTED, job=CopyJob.DELIVERY if one.folder in named else CopyJob.USER)
         for one in task.copies
-        if not one.is_passing
+        if not one.is_temporary
     )
     size = max(0, spec.listed.size or 0) if spec.listed else 0
     task = replace(without_files(state, task), checkpoint=None, **NO_DATA)
@@ -273,7 +273,7 @@ def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders_of(state.members)):
         return task
     copies = (
-        _surplus(copy) if (copy.is_passing if task.spec.parent else copy.original and not copy.delivered) else copy
+        _surplus(copy) if (copy.is_temporary if task.spec.parent else copy.original and not copy.delivered) else copy
         for copy in task.copies
     )
     return replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)

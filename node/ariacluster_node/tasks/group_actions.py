@@ -129,7 +129,7 @@ class GroupActions:
     # -- inside -------------------------------------------------------------------------------------------------
 
     async def _in_order(self, group_id: str, action: Callable[[Task], Awaitable[object]]) -> None:
-        """Run the action after this node's earlier ones: a resume would overtake a pause that is still at work."""
+        """Run the action after this node's earlier ones: a resume would overtake a pause that is still running."""
         async with self._locks.setdefault(group_id, asyncio.Lock()):
             await finish(action(self._find(group_id)))
 

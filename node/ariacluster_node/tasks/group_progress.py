@@ -85,7 +85,7 @@ class GroupProgress:
         if group.state is TaskState.DOWNLOADING:
             speed = max(speed, self._speeds.of(group))
         count, total = max(1, len(files.ids)), max(total, done)
-        # Index pages give no sizes. Such files count as average ones, or the bar would be full after the first file.
+        # Some listings give no sizes. Such files count as average ones, or the bar would be full after the first file.
         share = done / total * (count - unsized) / count if total else files.downloaded_count / count
         percent = 100.0 if files.downloaded_count == count else min(ALMOST_DONE, round(100 * share, 2))
         return Totals(percent, done, total, speed, connections, unsized)

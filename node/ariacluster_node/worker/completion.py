@@ -139,7 +139,7 @@ class Completion:
         me = members.get(self._replica.node_id)
         stays = not task.spec.deliver_to or (me is not None and me.folder in target_folders(task, folders_of(members)))
         return naming_of(
-            task, self._replica.state.tasks.get(task.spec.parent), is_destination=stays, is_passing=not stays
+            task, self._replica.state.tasks.get(task.spec.parent), is_destination=stays, is_temporary=not stays
         )
 
     def _seeds(self, task: Task) -> bool:
