@@ -46,11 +46,11 @@ class SlowMode(StrEnum):
 
 class Setting(NamedTuple):
     """Describes a setting for users. `kind` is how they write it: a size in bytes, a speed in bytes per second, a duration in
-    seconds, or one number per server. `least` and `most` limit what they can set; values in the log are not checked
-    against them."""
+    seconds, on or off, or one number per server. `least` and `most` limit what they can set; values in the log are not
+    checked against them."""
 
     help: str
-    kind: Literal["text", "number", "size", "speed", "duration", "limits"] = "number"
+    kind: Literal["text", "number", "size", "speed", "duration", "switch", "limits"] = "number"
     least: float = 0
     most: float = 2**53
 
@@ -71,6 +71,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         str, Setting("bytes per month; NAME=SIZE for the nodes with the tag uplink=NAME: 1TB, lte=20GB", "text")
     ] = ""
     data_cap_day: Annotated[int, Setting("day of the month on which data caps reset", least=1, most=28)] = 1
+    relay: Annotated[
+        bool, Setting("idle nodes with another uplink tag fetch parts of running downloads: on or off", "switch")
+    ] = True
     time_zone: Annotated[
         str, Setting("for slow_hours, data caps and statistics, such as Europe/Berlin; empty: each node's own", "text")
     ] = ""

@@ -186,6 +186,8 @@ def _patch_type(setting: Setting) -> Any:
     """Return the type that a setting has in a patch."""
     if setting.kind == "text":
         return str | msgspec.UnsetType | None
+    if setting.kind == "switch":
+        return bool | msgspec.UnsetType | None
     limits = msgspec.Meta(ge=setting.least, le=setting.most)
     if setting.kind == "limits":
         return dict[str, Annotated[int, limits] | None] | msgspec.UnsetType

@@ -262,6 +262,17 @@ class LiveServer(msgspec.Struct, frozen=True, kw_only=True):
     speed: int
 
 
+class LiveNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that fetches a part of a download through its uplink. `downloaded`: bytes that it has fetched from the server
+    in the current attempt; `speed` in bytes/s."""
+
+    id: str
+    name: str
+    uplink: str
+    downloaded: int
+    speed: int
+
+
 class LivePeer(msgspec.Struct, frozen=True, kw_only=True):
     """A BitTorrent peer, with its speeds in bytes/s. `client`: its peer id, percent-encoded. `choked`: aria2 currently sends it
     nothing; `choking`: it currently sends nothing."""
@@ -279,7 +290,8 @@ class LivePeer(msgspec.Struct, frozen=True, kw_only=True):
 class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     """`GET /tasks/{id}/live`: aria2's details of a running download; any node can be asked. `pieces`: aria2's bitfield
     in hex, the highest bit is the first piece; empty if unknown. Unless the task downloads or seeds, all fields are empty,
-    except for the `files` of a torrent. `files` lists as many of `file_count` files as fit into a response."""
+    except for the `files` of a torrent. `files` lists as many of `file_count` files as fit into a response. `nodes`: the
+    task's own node, then its relays; empty unless a relay has fetched something."""
 
     id: str
     running: bool
@@ -289,6 +301,7 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     files: list[LiveFile] = []
     file_count: int = 0
     servers: list[LiveServer] = []
+    nodes: list[LiveNode] = []
     peers: list[LivePeer] = []
     trackers: list[str] = []
     seeders: int = 0

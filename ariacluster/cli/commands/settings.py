@@ -37,6 +37,12 @@ def _parse_duration(text: str, key: str) -> float:
     return seconds
 
 
+def _parse_switch(text: str, key: str) -> bool:
+    if text.lower() not in ("on", "true", "off", "false"):
+        raise typer.BadParameter(f"Unknown value {text!r}. Valid values: on, off.", param_hint=key)
+    return text.lower() in ("on", "true")
+
+
 PARSERS: dict[str, Callable[[str, str], Any]] = {
     "text": lambda text, _key: text,
     "number": _parse_number,
@@ -44,6 +50,7 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
     "size": _parse_size,
     "speed": _parse_size,
     "duration": _parse_duration,
+    "switch": _parse_switch,
 }
 """By kind of setting. The second argument is the key, for the error message."""
 
@@ -103,6 +110,8 @@ async def get(
     if not invocation.output.for_people:
         invocation.output.document({key: value})
         return ExitCode.DONE
+    if isinstance(value, bool):
+        value = format_value(key, value)
     text = "" if value is None else f"{value:g}" if isinstance(value, float) else str(value)
     lines = [f"{origin}={limit}" for origin, limit in value.items()] if isinstance(value, dict) else [text]
     for line in lines:
@@ -168,6 +177,8 @@ def format_value(key: str, value: Any) -> str:
         return f"{units.exact_size(value)}/s"
     if SETTINGS[key].kind == "duration":
         return units.exact_duration(value)
+    if SETTINGS[key].kind == "switch":
+        return "on" if value else "off"
     return str(value)
 
 

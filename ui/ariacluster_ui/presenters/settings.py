@@ -15,7 +15,7 @@ DEFAULTS = ClusterSettings()
 
 
 def form_values(settings: ClusterSettings) -> dict[str, Any]:
-    """Return the text of each field, empty for defaults. `origin_limits`: pairs of text."""
+    """Return the text of each field, empty for defaults. `origin_limits`: pairs of text; a switch: a boolean."""
     return {name: _to_text(name, getattr(settings, name)) for name in SETTINGS}
 
 
@@ -23,6 +23,8 @@ def _to_text(name: str, value: Any) -> Any:
     kind = SETTINGS[name].kind
     if kind == "limits":
         return [[server, str(limit)] for server, limit in sorted(value.items())]
+    if kind == "switch":
+        return value
     if value is None or (value == 0 and getattr(DEFAULTS, name) == 0):
         return ""
     if kind == "speed":
@@ -38,6 +40,8 @@ def parse_form(values: Mapping[str, Any], before: ClusterSettings) -> SettingsPa
     for name, value in values.items():
         if name == "origin_limits":
             changes[name] = _parse_limits(value, before.origin_limits)
+        elif name in SETTINGS and SETTINGS[name].kind == "switch":
+            changes[name] = value
         elif name in SETTINGS:
             text = str(value).strip()
             changes[name] = PARSERS[SETTINGS[name].kind](name, text) if text else None
