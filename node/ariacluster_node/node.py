@@ -34,6 +34,7 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
@@ -194,11 +195,17 @@ class Node:
             check_certificate=settings.check_certificate,
         )
         self._cleanup.push_async_callback(self._network.close)
+        self._balancer = UplinkBalancer()
         self._downloader: Downloader = NoDownloader()
         if not settings.witness:
             flags = Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht)
             self._downloader = Aria2Downloader(
-                settings.data_folder, self._network, flags=flags, aria2c=settings.aria2c_path, clock=self._clock
+                settings.data_folder,
+                self._network,
+                flags=flags,
+                aria2c=settings.aria2c_path,
+                clock=self._clock,
+                balancer=self._balancer,
             )
         await self._downloader.start()
         self._cleanup.push_async_callback(self._downloader.stop)
@@ -262,6 +269,8 @@ class Node:
         adapters = Adapters(
             clock=self._clock,
             downloader=self._downloader,
+            network=self._network,
+            balancer=self._balancer,
             storage=self._storage,
             stored_files=self._storage.files,
             data_folder=self._data_folder,

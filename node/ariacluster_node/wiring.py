@@ -7,7 +7,7 @@ import asyncio
 import os
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +55,10 @@ from ariacluster_node.files.group_completion import GroupCompletion
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.planning import Planner
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
@@ -93,6 +96,7 @@ from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.heartbeats import Heartbeats
 from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.plan_execution import ActionRunner
+from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
@@ -128,6 +132,9 @@ class Adapters:
     """See `LocalhostLinks`."""
     attached_networks: Callable[[], list[AttachedNetwork]] | None = None
     """See `HomeNetworks`."""
+    network: Network = field(default_factory=lambda: Network(Resolver().addresses))
+    balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
+    """Like `network`, that of the downloader."""
 
 
 class Wiring:
@@ -184,7 +191,7 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
-        peers.add_routes(app, self.documents, self.transfer_server, self.task_files)
+        peers.add_routes(app, self.documents, self.transfer_server, self.task_files, self.relay_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
         methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
@@ -284,6 +291,10 @@ class Wiring:
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
+        adapters.balancer.relays = RelayClient(replica, self.node_status, adapters.peer_client, clock)
+        self.relay_server = RelayServer(
+            replica, self.node_status, adapters.network, self.credentials, self.usage, clock, self.me
+        )
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
         self.copy_scheduler = CopyScheduler(replica, self.node_status, clock)
         self.bandwidth = Bandwidth()

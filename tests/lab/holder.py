@@ -55,6 +55,7 @@ class Holder:
             "cut": self.cut,
             "heal": self.heal,
             "shape": lambda host, rate: self.switch.shape(host, self._at(host).network, rate),
+            "shape_from": lambda host, source, rate: self.switch.shape_from(host, source, rate),
             "multicast": self.multicast,
             "address": lambda host, address: self._at(host).readdress(address),
             "link": lambda host, up: self._at(host).link(up),

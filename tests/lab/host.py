@@ -165,6 +165,10 @@ class Host:
         """Limit each direction to `rate` in tc syntax ("20mbit"). 0 removes the limit."""
         await self._api_address.call("shape", host=self.name, rate=str(rate))
 
+    async def shape_uplink(self, origin: "LanOrigin", rate: str) -> None:
+        """Limit downloads from the origin to `rate`, and leave the LAN as fast as it is."""
+        await self._api_address.call("shape_from", host=self.name, source=origin.host.address, rate=rate)
+
     async def link(self, up: bool) -> None:
         """Bring the interface up or down."""
         await self._api_address.call("link", host=self.name, up=up)

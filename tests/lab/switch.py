@@ -50,6 +50,7 @@ class Switch:
         self._hardware: dict[str, str] = {}
         self._cuts: set[tuple[str, str]] = set()
         self._isolated: set[str] = set()
+        self._filtered: set[str] = set()
         self._lost: dict[str, int] = {}  # multicast loss per host, in percent
         self._lost_by_default = 0
         for setting in Path("/proc/sys/net/bridge").glob("bridge-nf-call-*"):
@@ -121,6 +122,17 @@ class Switch:
         _limit(host, rate)
         with kernel.inside(network, kernel.NEWNET):
             _limit(PORT_OF_HOST, rate)
+
+    def shape_from(self, host: str, source: str, rate: str) -> None:
+        """Limit only what the host receives from the IPv4 address `source`. A further call changes the rate."""
+        if host not in self._filtered:
+            self._filtered.add(host)
+            run(*f"tc qdisc replace dev {host} root handle 1: htb".split())
+            run(*f"tc class add dev {host} parent 1: classid 1:1 htb rate 10gbit quantum 65536".split())
+            run(*f"tc filter add dev {host} parent 1: protocol ip u32 match ip src {source} flowid 1:1".split())
+        run(
+            *f"tc qdisc replace dev {host} parent 1:1 handle 2: tbf rate {rate} burst {_BURST} latency {_QUEUE}".split()
+        )
 
     def _unlink(self) -> None:
         if Path("/proc/sys/net/ipv4/conf/wire1").exists():

@@ -1,4 +1,4 @@
-"""Requests between nodes: join, known nodes, locations, status reports, uploaded documents, and transfers of files.
+"""Requests between nodes: join, known nodes, locations, status reports, uploaded documents, file transfers and relays.
 
 Members use mutual TLS. A node that wants to join uses TLS without a certificate, and only discovery works over plain HTTP.
 """
@@ -13,8 +13,8 @@ from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput,
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster_node.api.client_limits import member_of, messages, uses_peer_tls
-from ariacluster_node.api.request_parsing import parse_body, read_body
+from ariacluster_node.api.client_limits import abort_connection, member_of, messages, uses_peer_tls
+from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.services import SERVICES
@@ -27,6 +27,7 @@ from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.heartbeats import LeaderStream
+from ariacluster_node.worker.relays import RelayServer, Write
 
 log = structlog.get_logger()
 
@@ -42,12 +43,15 @@ PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-F
 """Headers that reverse proxies add, and nodes never send."""
 
 DOCUMENTS = web.AppKey("documents", Documents)
+RELAY = web.AppKey("relay", RelayServer)
 TASK_FILES = web.AppKey("checked_files", TaskFiles)
 TRANSFERS = web.AppKey("transfers", TransferServer)
 
 
-def add_routes(app: web.Application, documents: Documents, transfers: TransferServer, task_files: TaskFiles) -> None:
-    app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES] = documents, transfers, task_files
+def add_routes(
+    app: web.Application, documents: Documents, transfers: TransferServer, task_files: TaskFiles, relay: RelayServer
+) -> None:
+    app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES], app[RELAY] = documents, transfers, task_files, relay
     app.add_routes(routes)
 
 
@@ -175,6 +179,25 @@ async def send_batch(request: web.Request) -> web.Response:
     require_member(request)
     files = await request.app[TASK_FILES].small_files(await parse_body(request, BatchRequest))
     return web.Response(body=msgspec.msgpack.encode(files), content_type="application/msgpack")
+
+
+@routes.post(paths.PEER_RELAY)
+async def relay_range(request: web.Request) -> web.StreamResponse:
+    require_member(request)
+    response, body = web.StreamResponse(), await read_body(request, MAX_BODY_BYTES)
+
+    async def begin(length: int) -> Write:
+        response.content_length = length
+        await response.prepare(request)
+        return response.write
+
+    try:
+        await request.app[RELAY].serve(member_of(request) or "", request.match_info["id"], body, begin)
+    except (AriaClusterError, ConnectionError):
+        if not response.prepared:
+            raise
+        abort_connection(request)
+    return response
 
 
 @routes.post(paths.PEER_CHECK)

@@ -36,6 +36,7 @@ from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
 from ariacluster_node.state.retry import (
     BAD_TORRENT,
     FILE_CHANGED,
@@ -119,6 +120,7 @@ class Aria2Downloader:
         aria2c: Path | None = None,
         timings: SupervisorTimings | None = None,
         clock: Clock | None = None,
+        balancer: UplinkBalancer | None = None,
     ) -> None:
         self.version = ""
         self.crash_count = self.exit_count = 0
@@ -128,6 +130,7 @@ class Aria2Downloader:
         self._clock = clock or SystemClock()
         self._network = network
         self._gateway = Gateway()
+        self._balancer = balancer or UplinkBalancer()
         self._program: Program | None = None
         self._totals = Aria2Totals()
         self._limits: Aria2Limits | None = None
@@ -196,7 +199,10 @@ class Aria2Downloader:
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
-        gateway = GatewayDownload(session, job.folder, self._notify, throttles, counts_tries=job.counts_tries)
+        uplinks = DownloadUplinks(self._balancer, job.gid, self._notify)
+        gateway = GatewayDownload(
+            session, job.folder, self._notify, throttles, counts_tries=job.counts_tries, uplinks=uplinks
+        )
         running: _Running = _Running(job, gateway, speed_option(job, "max-download-limit"))
         self._running[job.gid] = running
         return running
@@ -299,6 +305,7 @@ class Aria2Downloader:
         self._totals = Aria2Totals(
             download_speed=int(_unless_refused(stat)["downloadSpeed"]),
             upload_speed=int(_unless_refused(stat)["uploadSpeed"]),
+            relayed_speed=self._balancer.relayed_speed,
         )
         found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
         self._known_gids.update(found)
@@ -338,7 +345,11 @@ class Aria2Downloader:
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
-                        calls.append(gateway_jobs.split_call(running.job, new, download.total))
+                        calls.append(
+                            gateway_jobs.split_call(
+                                running.job, new, download.total, len(running.gateway.uplinks.relays)
+                            )
+                        )
         if calls:
             await self._supervisor.rpc.multicall(calls)
 
@@ -392,7 +403,9 @@ class Aria2Downloader:
             # Readers wait until the checksum has shown that the pieces belong together.
             detail = replace(detail, pieces="0" * len(detail.pieces))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
-        return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
+        shares = running.gateway.uplinks.shares.items()
+        nodes = {node: (one.downloaded, one.current_speed) for node, one in shares if one.downloaded}
+        return replace(detail, nodes=nodes, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 
     async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         if (running := self._running.get(gid)) is None:
@@ -433,7 +446,13 @@ class Aria2Downloader:
         if job.connections:  # the server has a limit, and aria2 may use all of this task's share
             steering.spare_connections = 0
         document = job.document if job.depth and job.is_metalink else None
-        download = replace(download, extra_bytes=steering.extra_bytes, document=document, files=running.files)
+        download = replace(
+            download,
+            extra_bytes=steering.extra_bytes,
+            relayed_bytes=gateway.uplinks.relayed_bytes,
+            document=document,
+            files=running.files,
+        )
         if job.document is None and gateway.files:
             file = gateway.files[0]
             download = replace(download, validator=file.validator, page=file.page, is_index=file.is_index)

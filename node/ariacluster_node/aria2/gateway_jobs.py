@@ -150,14 +150,14 @@ def add_calls(job: Aria2Job, prepared: GatewayJob) -> list[Call]:
 def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownload) -> set[str]:
     """Return the addresses for which more connections are useful and safe now."""
     is_slow = 0 < status.speed * MIN_REMAINING_S < status.total - status.completed
-    if status.status != "active" or not is_slow or not _is_automatic(job):
+    if status.status != "active" or not (is_slow or download.uplinks.relays) or not _is_automatic(job):
         return set()
     return {mirror.gateway_address for mirror in download.files[0].mirrors if mirror.allows_more_requests}
 
 
-def split_call(job: Aria2Job, addresses: set[str], total: int) -> Call:
+def split_call(job: Aria2Job, addresses: set[str], total: int, relays: int) -> Call:
     """Return the call that opens as many connections to these addresses as the job's limits allow. `total`: its bytes."""
-    more = min(SPLIT - 1, 1 + total // BYTES_PER_CONNECTION) if job.in_order else SPLIT - 1
+    more = min(SPLIT - 1, max(relays, 1 + total // BYTES_PER_CONNECTION)) if job.in_order else SPLIT - 1
     return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * more))
 
 

@@ -52,6 +52,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     retry_after: int = 0
     extra_bytes: int = 0
     """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
+    relayed_bytes: int = 0
+    """Fetched by other nodes. They become part of `completed` a moment later."""
     document: DocumentFile | None = None
     """The Metalink that its link has just led to."""
     fetched: FetchedDocument | None = None
@@ -102,10 +104,11 @@ class Aria2Limits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Aria2Totals(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes per second over all downloads."""
+    """Bytes per second over all downloads. `relayed_speed`: the part of `download_speed` that other nodes bring."""
 
     download_speed: int = 0
     upload_speed: int = 0
+    relayed_speed: int = 0
 
 
 class DetailFile(msgspec.Struct, frozen=True):
@@ -132,6 +135,8 @@ class Detail(msgspec.Struct, frozen=True, kw_only=True):
     pieces: str = ""
     files: tuple[DetailFile, ...] = ()
     servers: tuple[tuple[str, int], ...] = ()
+    nodes: Mapping[str, tuple[int, int]] = {}
+    """The bytes and the speed that each relay has brought, by its node id. The empty id stands for this node."""
     peers: tuple[LivePeer, ...] = ()
     trackers: tuple[str, ...] = ()
     seeders: int = 0

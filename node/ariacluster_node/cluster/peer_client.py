@@ -160,6 +160,10 @@ class PeerResponse:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _no_answer(self._api_address, error) from None
 
+    def close(self) -> None:
+        """Return the connection to its pool, or close it if the body was not read to its end."""
+        self._response.release()
+
 
 class PeerClient(Protocol):
     """Requests to the other nodes. `api_address` is `host:port` of a node's API.
@@ -199,6 +203,9 @@ class PeerClient(Protocol):
 
         The request has a member's rights, so `path` and the names of `headers` must never come from a client.
         """
+
+    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+        """Send a `RelayRequest` in JSON. The response has at least one byte, and the caller closes it."""
 
     async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
         """List files for a transfer. Raises `NotReady` while that node has not applied the attempt yet, or its aria2c still
@@ -401,6 +408,22 @@ class HttpPeerClient:
             raise _no_answer(api_address, error) from None
         async with response:
             yield PeerResponse(response, api_address)
+
+    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+        try:
+            response = await self._require_session().post(
+                await self._url(api_address, quote(routes.PEER_RELAY.format(id=task_id))),
+                data=request,
+                ssl=self._peer_tls.client_context,
+                timeout=FILE_TIMEOUT,
+                read_bufsize=FILE_BUFFER,
+            )
+            if response.status == 200 and response.content_length:
+                return PeerResponse(response, api_address)
+            async with response:
+                raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
+        except _NETWORK_ERRORS as error:
+            raise _no_answer(api_address, error) from None
 
     async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
         timeout = DESCRIBE_TIMEOUT if ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN) else BLOCK_TIMEOUT

@@ -17,8 +17,10 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
+from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.session import Response, Session, name_of_server
 from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering
+from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
 from ariacluster_node.system.concurrency import Throttle
@@ -77,11 +79,13 @@ class GatewayDownload:
         throttles: Sequence[Throttle] = (),
         *,
         counts_tries: bool = False,
+        uplinks: DownloadUplinks | None = None,
     ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
         self.steering = Steering(throttles)
+        self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
@@ -96,6 +100,7 @@ class GatewayDownload:
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
         self._allows_retries = not counts_tries
+        self._testing_ranges = asyncio.Lock()
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
         self._delays: dict[str, tuple[float, GatewayError]] = {}
@@ -167,12 +172,12 @@ class GatewayDownload:
     async def _send_file(self, file: RemoteFile, mirror: Mirror, _link: str, wanted: ByteRange) -> Reply:
         if mirror.error and not self._allows_retries:
             raise mirror.error.with_traceback(None)
-        response = await file.open(mirror, wanted)
+        body, extent, headers = await self._open(file, mirror, wanted)
 
         async def blocks() -> AsyncIterator[bytes]:
             try:
                 with self.steering.stream(file.name, wanted.start) as stream:
-                    async for block in self._within_limits(response):
+                    async for block in self._within_limits(body):
                         self._allows_retries = True
                         yield block
                         await self.steering.pace(stream, len(block))
@@ -181,18 +186,37 @@ class GatewayDownload:
                 raise
 
         disposition = f"attachment; filename*=UTF-8''{quote(file.name, '')}"
-        reply = _reply(response, blocks(), {"Content-Disposition": disposition})
+        reply = _reply(extent, headers | {"Content-Disposition": disposition}, blocks(), body.close)
         # After a response without a length, aria2 ignores all lengths, and would take a broken connection for the end.
         file.is_chunked |= reply.length is None
         return reply._replace(length=None) if file.is_chunked else reply
+
+    async def _open(self, file: RemoteFile, mirror: Mirror, wanted: ByteRange) -> tuple[Body, Extent, dict[str, str]]:
+        """Return the body for aria2, which part of the file it is, and its headers. Raises `GatewayError`."""
+        response = None
+        if wanted.start and self.uplinks.relays and file.can_be_relayed(mirror):
+            # aria2 opens its connections all at once. The first one shows whether the others can go to relays.
+            async with self._testing_ranges:
+                response = await file.open(mirror, wanted) if mirror.sends_ranges is None else None
+            size = file.known_version(mirror).size
+            stop = min(wanted.stop or size, size)
+            if response is None and wanted.start < stop and self.uplinks.relays_for(file, mirror):
+                part = Part(self.uplinks, file, mirror, wanted.start, stop, None)
+                return part, Extent(wanted.start, stop - wanted.start, size), {}
+        body: Body
+        body = response = response or await file.open(mirror, wanted)
+        start, length, whole = response.extent
+        if length and (whole or 0) > PIECE_BYTES:
+            body = Part(self.uplinks, file, mirror, start, start + length, response)
+        return body, response.extent, _passed_headers(response)
 
     async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the file that aria2 is about to get fits the bytes that it has."""
         for file, mirror in self._ftp_files.get((server, path), ()):
             await file.check_ftp(mirror, read_version)
 
-    async def _within_limits(self, response: Response) -> AsyncIterator[bytes]:
-        async for block in response.blocks():
+    async def _within_limits(self, body: Body) -> AsyncIterator[bytes]:
+        async for block in body.blocks():
             while block:
                 length = await self.steering.admit(len(block))
                 yield block[:length]
@@ -212,7 +236,7 @@ class GatewayDownload:
             response.close()
             raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
         encoding = {"Content-Encoding": "gzip"} if response.headers.get("Content-Encoding") == "gzip" else {}
-        return _reply(response, response.blocks(), encoding)
+        return _reply(response.extent, _passed_headers(response) | encoding, response.blocks(), response.close)
 
     async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Implement `Downloader.read`. Raises `GatewayError`."""
@@ -263,14 +287,17 @@ def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
     return min(errors, key=rank, default=None)
 
 
-def _reply(response: Response, blocks: AsyncIterator[bytes], headers: dict[str, str]) -> Reply:
-    start, length, size = response.extent
+def _passed_headers(response: Response) -> dict[str, str]:
     # A digest is that of the bytes as they were sent.
     passed = _PASSED_HEADERS[:1] if "Content-Encoding" in response.headers else _PASSED_HEADERS
-    headers |= {name: value for name in passed if (value := response.headers.get(name, "")).isascii() and value}
+    return {name: value for name in passed if (value := response.headers.get(name, "")).isascii() and value}
+
+
+def _reply(extent: Extent, headers: dict[str, str], blocks: AsyncIterator[bytes], close: Callable[[], None]) -> Reply:
+    start, length, size = extent
     if length and (start or length != size):
         headers["Content-Range"] = f"bytes {start}-{start + length - 1}/{size or '*'}"
-    return Reply(206 if "Content-Range" in headers else 200, headers, length, blocks, response.close)
+    return Reply(206 if "Content-Range" in headers else 200, headers, length, blocks, close)
 
 
 async def _send_zeros(size: int, _link: str, wanted: ByteRange) -> Reply:

@@ -1,6 +1,7 @@
 """One file of a download, at one or more links. Hands out only responses that fit the bytes that aria2 already has."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -24,7 +25,7 @@ from ariacluster.domain.url_parser import decoded, has_token, split
 from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
 from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, name_of_server
 from ariacluster_node.gateway.version_record import VersionRecord, Versions, key_of
@@ -64,6 +65,9 @@ METALINK_NAME = "linked document.meta4"
 
 _CONDITION_REFUSED = (400, 412)
 """Statuses of servers that don't understand If-Range."""
+
+_SIGNED = re.compile(r"(?i)[?&_-](?:ip|exp|expires|md5|sig|signature|token)=")
+"""Query fields of links that are valid only for one client or for a while."""
 
 ReadVersion = Callable[[], Awaitable[Version]]
 """Asks a server which version it has now. Raises `GatewayError`."""
@@ -121,12 +125,19 @@ class Mirror:
     """Its addresses work only for the range that the link was asked for."""
     knows_if_range: bool = True
     allows_more_requests: bool = False
+    sends_ranges: bool | None = None
+    """True once it has answered a request for a later range, so it works more than once. False once it has refused one."""
     error: GatewayError | None = None
     """The error of its last request."""
     not_before: float = 0.0
     """Loop time until which the server has asked not to be contacted."""
     has_hung_up: bool = False
     """Its last response is closed unread, so the next request waits for `HANG_UP_S`."""
+
+    @cached_property
+    def is_personal(self) -> bool:
+        """Its server may revoke it when a second address uses it."""
+        return has_token(self.link) or bool(_SIGNED.search(self.link))
 
     @cached_property
     def key(self) -> str:
@@ -183,6 +194,18 @@ class RemoteFile:
         usable = (one for one in self.mirrors if one.allows_more_requests and not (one.error or self.is_in_doubt))
         return next((one for one in usable if self._versions[one.key].validator), None)
 
+    def can_be_relayed(self, mirror: Mirror) -> bool:
+        """Return whether another node may ask this link for ranges, and could tell that they have the same version."""
+        if not mirror.allows_more_requests or mirror.error or self.change or self.is_in_doubt or self.is_chunked:
+            return False
+        # The links of a listing have hashes for other reasons, such as the commit of a model.
+        is_public, version = self._spec.listed is not None or not mirror.is_personal, self.known_version(mirror)
+        return bool(is_public and version.validator and version.size and not version.encoding)
+
+    def known_version(self, mirror: Mirror) -> Version:
+        """Return the version of the bytes that a mirror has sent."""
+        return self._versions[mirror.key]
+
     async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
 
@@ -195,12 +218,16 @@ class RemoteFile:
             response = await self._open_any_address(mirror, wanted)
         except GatewayError as error:
             mirror.error, mirror.not_before = error, now() + error.retry_after / 1000
+            if wanted.start and (error.status != TRY_AGAIN or not mirror.sends_ranges):
+                mirror.sends_ranges = False
             if not for_reader:
                 self._note_change(mirror, error)
             raise
         # To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once.
         mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
+        if wanted.start and mirror.sends_ranges is None:
+            mirror.sends_ranges = True
         if not for_reader:
             size = max(self._spec.metalink_size, *(one.size for one in self._versions.values()))
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)

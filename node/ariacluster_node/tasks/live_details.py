@@ -5,10 +5,11 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Seeding, Task, TaskState
 from ariacluster.domain.url_parser import split
-from ariacluster.protocol.resources import LiveFile, LiveResource, LiveServer
-from ariacluster_node.aria2.interface import Downloader
+from ariacluster.protocol.resources import LiveFile, LiveNode, LiveResource, LiveServer
+from ariacluster_node.aria2.interface import Detail, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.traffic_usage import uplink_of
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.credential_detection import redact_url
 from ariacluster_node.system.response_budget import fitting
@@ -79,12 +80,22 @@ class LiveDetails:
             ),
             file_count=len(detail.files),
             servers=[LiveServer(uri=uri, speed=speed) for uri, speed in speeds.items()],
+            nodes=self._nodes(detail),
             peers=list(detail.peers),
             trackers=[_tracker(url) for url in detail.trackers],
             seeders=detail.seeders,
             upload_speed=detail.upload_speed,
             uploaded=detail.uploaded,
         )
+
+    def _nodes(self, detail: Detail) -> list[LiveNode]:
+        members, me = self._replica.state.members, self._replica.node_id
+        nodes = [
+            LiveNode(id=member.id, name=member.name, uplink=uplink_of(member), downloaded=downloaded, speed=speed)
+            for node, (downloaded, speed) in {"": (0, 0), **detail.nodes}.items()
+            if (member := members.get(node or me))
+        ]
+        return sorted(nodes, key=lambda node: (node.id != me, node.name)) if len(nodes) > 1 else []
 
 
 def _with_files(live: LiveResource, task: Task, contents: Contents) -> LiveResource:

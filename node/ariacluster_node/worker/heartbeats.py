@@ -19,6 +19,7 @@ from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
 from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
@@ -220,6 +221,8 @@ class Heartbeats:
             self._check_clock()
             self._report = await self._own_report()
             self._node_status.update(self._report)
+            if uses_relays(self._replica.state):  # a download must know at once which nodes can help it
+                self._node_status.keep_watching()
             self._speed_shares.update()
             self._upload_shares.update()
             self._report_due()
@@ -262,7 +265,7 @@ class Heartbeats:
             aria2_version=self._downloader.version,
             problem=self._worker.problem,
             evacuate=self._worker.evacuate,
-            peak_speed=self._peak.update(totals.download_speed, now),
+            peak_speed=self._peak.update(max(0, totals.download_speed - totals.relayed_speed), now),
             completion_rate=self._worker.completion_rate,
             tasks=self._worker.progress(),
             spares=self._worker.spares,

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, timedelta
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
@@ -48,16 +50,27 @@ class UsageMeter:
         now = self._clock.monotonic()
         self._tasks = {gid: task for gid, task in self._tasks.items() if gid in downloads}
         self._resumed &= self._tasks.keys()
+        seen = {}
         for gid, task in self._tasks.items():
             before, download = self._seen[gid], downloads[gid]
             self._uploaded += round(download.upload_speed * (now - self._seen_at))
             reads_partial_data = gid in self._resumed and (not before.completed or before.total != download.total)
             count = 0 if reads_partial_data else max(0, download.completed - before.completed)
-            if count := count + max(0, download.extra_bytes - before.extra_bytes):
-                self._downloaded += count
-                self._by_tag.update({f"{key}={value}": count for key, value in task.spec.tags.items()})
-        self._seen, self._seen_at = {gid: downloads[gid] for gid in self._tasks}, now
+            # Relays count their bytes themselves. Those that aria2 has not written yet are subtracted next time.
+            relayed = min(count, download.relayed_bytes - before.relayed_bytes) if download.relayed_bytes else 0
+            seen[gid] = (
+                replace(download, relayed_bytes=before.relayed_bytes + relayed) if download.relayed_bytes else download
+            )
+            self.count(task, count - relayed + max(0, download.extra_bytes - before.extra_bytes))
+        self._seen, self._seen_at = seen, now
         if self._downloaded or self._uploaded:
+            self._has_traffic.set()
+
+    def count(self, task: Task, downloaded: int) -> None:
+        """Count bytes that this node has fetched for a task, which may run on another node."""
+        if downloaded:
+            self._downloaded += downloaded
+            self._by_tag.update({f"{key}={value}": downloaded for key, value in task.spec.tags.items()})
             self._has_traffic.set()
 
     def cap_problem(self) -> str:

@@ -1,4 +1,4 @@
-"""40 files on 4 hosts with 20 Mbit/s each: the cluster, compared with a manual split and with the link capacity.
+"""40 files on 4 hosts, each with an uplink of 20 Mbit/s: the cluster, compared with a manual split and with the link capacity.
 
 The manual split knows all sizes and gives the largest remaining file to the least loaded host, before the clock starts.
 """
@@ -21,16 +21,14 @@ FILES = 40
 RATE_BITS = 20_000_000
 SIZES = random.Random(5)
 
-AIM = 0.97
-
 
 async def measure(mean: int, rounds: int, progress: Callable[[str], None]) -> list[Line]:
     """Return the medians over the rounds. File sizes are `mean` bytes ± 60%."""
     sizes = [int(mean * SIZES.uniform(0.4, 1.6)) for _ in range(FILES)]
     by_hand, ours = await medians(rounds, lambda which: _round(sizes, which, progress))
     links = sum(sizes) * 8 / (HOSTS * RATE_BITS)
-    part = f"(a) {FILES} files, {HOSTS} hosts of 20 Mbit/s"
-    against = {"four aria2c, split manually": (by_hand, f"≥ {AIM}"), "the sum of the links": (links, "")}
+    part = f"(a) {FILES} files, {HOSTS} uplinks of 20 Mbit/s"
+    against = {"four aria2c, split manually": (by_hand, "≥ 1.0"), "the sum of the links": (links, "≥ 0.93")}
     return [
         Line(part=part, what=f"against {what}", ours=ours, best=best, unit="s", ratio=best / ours, aim=aim)
         for what, (best, aim) in against.items()
@@ -42,7 +40,7 @@ async def _round(sizes: list[int], which: str, progress: Callable[[str], None]) 
     async with Lab(hosts=HOSTS) as lab:
         origin = await lab.origin()
         for host in lab.hosts:
-            await host.shape("20mbit")
+            await host.shape_uplink(origin, "20mbit")
         progress(f"four aria2c, split manually, {which}")
         by_hand = await _by_hand(lab, origin, sizes)
         progress(f"the cluster, {which}")
@@ -69,17 +67,24 @@ async def _by_hand(lab: Lab, origin: LanOrigin, sizes: list[int]) -> float:
     return taken
 
 
-async def _cluster(lab: Lab, origin: LanOrigin, sizes: list[int]) -> float:
-    """Seconds from the first submit to the completion of the last task."""
-    await asyncio.gather(*(host.start() for host in lab.hosts))
+async def start_cluster(lab: Lab) -> None:
+    """Start a node on each host, with an uplink of its own, and wait until all of them work."""
+    await asyncio.gather(*(host.start("--tag", f"uplink={host.name}") for host in lab.hosts))
     await lab.alive(lab.hosts)
     await lab.one_cluster(within=20)
 
     async def all_vote() -> bool:
-        text = (await lab.node_statuses()).values()
-        return all(status and status["cluster"]["voters"] == 3 and status["active_workers"] == HOSTS for status in text)
+        statuses = (await lab.node_statuses()).values()
+        return all(
+            one and one["cluster"]["voters"] == 3 and one["active_workers"] == len(lab.hosts) for one in statuses
+        )
 
     await lab.until(all_vote, "three of them vote", within=30)
+
+
+async def _cluster(lab: Lab, origin: LanOrigin, sizes: list[int]) -> float:
+    """Seconds from the first submit to the completion of the last task."""
+    await start_cluster(lab)
     urls = [origin.url(f"/bytes/{size}/cluster{number}") for number, size in enumerate(sizes)]
     begun = time.perf_counter()
     async with lab.hosts[0].session() as session:

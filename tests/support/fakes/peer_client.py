@@ -100,6 +100,9 @@ class FakePeerClient:
     async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
         return await (await self._call("fetch_batch", api_address)).task_files.small_files(request)
 
+    async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
+        raise NotImplementedError("only the real gateway asks relays")
+
     async def check_group(self, api_address: str, group_id: str) -> None:
         await (await self._call("check_group", api_address)).task_files.check_group(group_id)
 

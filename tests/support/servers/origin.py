@@ -79,6 +79,8 @@ class Origin:
         self._tls = tls
         self.served: Counter[str] = Counter()
         """Body bytes written, by path."""
+        self.served_to: defaultdict[str, Counter[str | None]] = defaultdict(Counter)
+        """The same by path and by the client's address."""
         self.requests: Counter[str] = Counter()
         self.seen: defaultdict[str, list[Mapping[str, str]]] = defaultdict(list)
         self.requires_login = False
@@ -252,6 +254,7 @@ class Origin:
                 for chunk in self._part(path, start, start + min(take, _CHUNK)):
                     await response.write(chunk)
                     self.served[path] += len(chunk)
+                    self.served_to[path][request.remote] += len(chunk)
                     start += len(chunk)
                 if rate is not None:
                     await asyncio.sleep(_TICK_S)

@@ -1,0 +1,291 @@
+"""Spread aria2's connections over this node's uplink and those of idle nodes, which act as relays.
+
+aria2 doesn't notice. Each of its requests is a `Part`, which can continue on another uplink at any byte. So relays add no
+connection to a server, and the part of a relay that fails goes on here. A new part takes the uplink with the fewest
+connections. That keeps all uplinks busy whatever their speeds are, because aria2 splits the ranges that lag behind.
+"""
+
+import asyncio
+import math
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Conflict
+from ariacluster_node.gateway.relay import RelayRequest
+from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
+
+log = structlog.get_logger()
+
+DIRECT = ""
+"""In place of a relay's node id: this node's own uplink."""
+
+PIECE_BYTES = 1024 * 1024
+"""aria2 splits a file only at multiples of this, and no range that is shorter than two."""
+
+BALANCE_INTERVAL_S = 0.05
+
+AVERAGE_S = 1.0
+"""Time over which speeds are averaged."""
+
+MIN_REMAINING_S = 0.3
+"""A part that ends sooner gains nothing from a new connection."""
+
+PATIENCE_S, MIN_SPEED_SHARE, MIN_SPEED = 5.0, 0.1, 1000
+"""A relay loses a part that falls this many seconds behind this share of a direct connection's speed, or this many bytes/s."""
+
+FIRST_PAUSE_S, MAX_PAUSE_S = 2.0, 300.0
+"""Time until a relay that has failed is asked for the same link again. It doubles with each failure."""
+
+HANG_UP_S = 0.2
+"""Time for aria2 to close a connection that has reached the bytes of another one."""
+
+
+class Body(Protocol):
+    """The response of a server or a relay."""
+
+    def blocks(self) -> AsyncIterator[bytes]: ...
+
+    def close(self) -> None: ...
+
+
+class Relays(Protocol):
+    """The other nodes, as far as they can help this one."""
+
+    def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
+        """Return the ids of the nodes that may relay for each task now, one per uplink. Tasks without any may be missing."""
+
+    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
+        """Return the range, or its beginning. Raises `Conflict` if the server refuses that node or has another version for
+        it. This and the body raise other `AriaClusterError`s for problems that may pass."""
+
+
+@dataclass(slots=True)
+class Share:
+    """What one uplink has brought for a download: `downloaded` bytes, over `parts` connections now."""
+
+    downloaded: int = 0
+    parts: int = 0
+    _measured: int = 0
+    _recent_bytes: float = 0.0
+    _recent_s: float = 0.0
+
+    @property
+    def speed(self) -> float:
+        """Bytes per second while it last had parts."""
+        return self._recent_bytes / self._recent_s if self._recent_s else 0.0
+
+    @property
+    def current_speed(self) -> int:
+        return round(self.speed) if self.parts else 0
+
+    @property
+    def part_speed(self) -> float:
+        return self.speed / max(1, self.parts)
+
+    def measure(self, passed_s: float) -> None:
+        if self.parts or self.downloaded > self._measured:
+            kept = math.exp(-passed_s / AVERAGE_S)
+            self._recent_bytes = self._recent_bytes * kept + self.downloaded - self._measured
+            self._recent_s, self._measured = self._recent_s * kept + passed_s, self.downloaded
+
+
+@dataclass(slots=True)
+class _RelayRecord:
+    """How a relay has done with one link. `not_before` in loop time."""
+
+    has_worked: bool = False
+    not_before: float = 0.0
+    pause_s: float = FIRST_PAUSE_S
+
+
+class DownloadUplinks:
+    """The uplinks of one download. `shares`: by node. `on_change` is called when it gets `relays`."""
+
+    def __init__(self, balancer: "UplinkBalancer", task_id: str, on_change: Callable[[], None]) -> None:
+        self.balancer, self.task_id, self.on_change = balancer, task_id, on_change
+        self.relays: Sequence[str] = ()
+        self.parts: list[Part] = []
+        self.shares: defaultdict[str, Share] = defaultdict(Share)
+        self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
+        """By node and link."""
+
+    @property
+    def relayed_bytes(self) -> int:
+        return sum(share.downloaded for node, share in self.shares.items() if node != DIRECT)
+
+    def relays_for(self, file: RemoteFile, mirror: Mirror) -> list[str]:
+        """Return the nodes that may be asked for this link now."""
+        if not (self.relays and mirror.sends_ranges and file.can_be_relayed(mirror)):
+            return []
+        return [node for node in self.relays if self.records[node, mirror.link].not_before <= _now()]
+
+
+class Part:
+    """The bytes of a file that aria2 has asked for with one request. `body`: the server's response, if it is open already.
+
+    `node`: the uplink that is to bring them. `end`: where aria2 will hang up, because a later part begins there.
+    """
+
+    def __init__(
+        self, uplinks: DownloadUplinks, file: RemoteFile, mirror: Mirror, start: int, stop: int, body: Body | None
+    ) -> None:
+        self.uplinks, self.file, self.mirror = uplinks, file, mirror
+        self.position, self.end, self._stop = start, stop, stop
+        self.node = DIRECT if body else min(self.choices, key=uplinks.balancer.load.__getitem__)
+        self._body, self._blocks = body, body.blocks() if body else None
+        self._body_node = self.node
+        self._patience_s = PATIENCE_S
+        self._reading: asyncio.Timeout | None = None
+        for other in uplinks.parts:
+            if other.file is file and other.position <= start < other.end:
+                other.end = start
+        uplinks.parts.append(self)
+        uplinks.balancer.watch(uplinks)
+        self._count(1)
+
+    @property
+    def choices(self) -> list[str]:
+        return [DIRECT, *self.uplinks.relays_for(self.file, self.mirror)]
+
+    @property
+    def remaining_s(self) -> float:
+        return (self.end - self.position) / max(1.0, self.uplinks.shares[self.node].part_speed)
+
+    def move(self, node: str) -> None:
+        """Continue on another uplink at once."""
+        self._count(-1)
+        self.node, self._patience_s = node, PATIENCE_S
+        self._count(1)
+        if self._reading and not self._reading.expired():
+            self._reading.reschedule(_now())
+
+    def close(self) -> None:
+        """End the part. Call this exactly once."""
+        self._close_body()
+        self._count(-1)
+        self.uplinks.parts.remove(self)
+
+    async def blocks(self) -> AsyncIterator[bytes]:
+        """Yield the bytes. Raises `GatewayError` if the server fails this node."""
+        while self.position < self._stop:
+            node, began = self.node, _now()
+            try:
+                async with asyncio.timeout(None if node == DIRECT else self._patience_s) as self._reading:
+                    block = (await self._read(node))[: self._stop - self.position]
+            except (TimeoutError, AriaClusterError) as error:
+                self._reading = None
+                self._close_body()
+                if node == self.node:  # otherwise `move` has interrupted the read
+                    self._leave_relay(error)
+                continue
+            finally:
+                self._reading = None
+            min_speed = max(MIN_SPEED, MIN_SPEED_SHARE * self.uplinks.shares[DIRECT].part_speed)
+            self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - began) + len(block) / min_speed)
+            self.uplinks.shares[node].downloaded += len(block)
+            self.position += len(block)
+            yield block
+
+    async def _read(self, node: str) -> bytes:
+        if self._blocks and self._body_node == node and (block := await anext(self._blocks, b"")):
+            return block
+        # The old connection ends first, so that the server never sees more than aria2 has.
+        self._close_body()
+        if self.position >= self.end:
+            await asyncio.sleep(HANG_UP_S)
+            self.end = self._stop
+        self._body, self._body_node = await self._open(node), node
+        self._blocks = self._body.blocks()
+        return await anext(self._blocks)
+
+    async def _open(self, node: str) -> Body:
+        uplinks, stop = self.uplinks, self._next_stop()
+        if node == DIRECT:
+            return await self.file.open(self.mirror, ByteRange(self.position, stop))
+        record, version = uplinks.records[node, self.mirror.link], self.file.known_version(self.mirror)
+        version = replace(version, head="") if record.has_worked else version
+        assert uplinks.balancer.relays is not None
+        body = await uplinks.balancer.relays.open(
+            node, uplinks.task_id, RelayRequest(self.mirror.link, version, self.position, stop)
+        )
+        record.has_worked = True
+        return body
+
+    def _next_stop(self) -> int:
+        return self.end
+
+    def _leave_relay(self, error: Exception) -> None:
+        record = self.uplinks.records[self.node, self.mirror.link]
+        if record.not_before <= _now():  # its other parts fail at the same time
+            reason = error.detail if isinstance(error, AriaClusterError) else "too slow"
+            log.info("relay left out", task=self.uplinks.task_id, node=self.node, reason=reason)
+            record.not_before = math.inf if isinstance(error, Conflict) else _now() + record.pause_s
+            record.pause_s = min(MAX_PAUSE_S, 2 * record.pause_s)
+        self.move(min(self.choices, key=self.uplinks.balancer.load.__getitem__))
+
+    def _count(self, parts: int) -> None:
+        self.uplinks.shares[self.node].parts += parts
+        self.uplinks.balancer.load[self.node] += parts
+
+    def _close_body(self) -> None:
+        if self._body:
+            self._body.close()
+        self._body = self._blocks = None
+
+
+class UplinkBalancer:
+    """Moves the parts of all downloads of this node to uplinks that have too few. `load`: the number of parts by node."""
+
+    def __init__(self) -> None:
+        self.relays: Relays | None = None
+        self.load: Counter[str] = Counter()
+        self._downloads: set[DownloadUplinks] = set()
+
+    @property
+    def relayed_speed(self) -> int:
+        """Bytes per second that all relays bring."""
+        shares = (share for one in self._downloads for node, share in one.shares.items() if node != DIRECT)
+        return sum(share.current_speed for share in shares)
+
+    def watch(self, download: DownloadUplinks) -> None:
+        """Balance a download for as long as it has parts."""
+        if not self._downloads:
+            self._schedule()
+        self._downloads.add(download)
+
+    def _schedule(self) -> None:
+        asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, _now())
+
+    def _balance(self, last_at: float) -> None:
+        self._downloads = {download for download in self._downloads if download.parts}
+        if self._downloads:
+            self._schedule()
+        available = self.relays.available([one.task_id for one in self._downloads]) if self.relays else {}
+        for download in self._downloads:
+            before, download.relays = download.relays, available.get(download.task_id, ())
+            if download.relays and not before:
+                download.on_change()
+            for share in download.shares.values():
+                share.measure(_now() - last_at)
+        parts = [part for one in self._downloads if one.relays for part in one.parts if part.mirror.sends_ranges]
+        for part in sorted(parts, key=lambda part: -part.remaining_s):
+            better = (node for node in part.choices if self._gains(part, node))
+            if (node := min(better, key=self.load.__getitem__, default=None)) is not None:
+                part.move(node)
+
+    def _gains(self, part: Part, node: str) -> bool:
+        """Return whether a move is worth the bytes that are on their way to the old connection."""
+        if part.remaining_s < MIN_REMAINING_S:
+            return False
+        shares = part.uplinks.shares
+        is_much_faster = not self.load[node] and shares[node].speed > 2 * shares[part.node].speed > 0
+        return is_much_faster or self.load[part.node] >= 2 * (self.load[node] + 1)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,49 @@
+"""Choose the nodes that relay ranges of another node's download over their own uplinks."""
+
+from collections.abc import Iterable
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Task
+from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
+from ariacluster_node.state import retry
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.origin_servers import Access, origins_of
+from ariacluster_node.state.traffic_usage import uplink_of
+from ariacluster_node.system.status_report import NodeView
+
+
+def uses_relays(state: ClusterState) -> bool:
+    """Return whether the cluster has several uplinks that may help each other."""
+    return state.settings.relay and len({uplink_of(one) for one in state.members.values() if not one.witness}) > 1
+
+
+def idle_nodes(state: ClusterState, nodes: Iterable[NodeView]) -> list[Member]:
+    """Return the nodes that would take a task, and whose uplink has none: a relay must not slow down another download."""
+    if not uses_relays(state):
+        return []
+    busy = {uplink_of(state.members[node]) for node in state.busy_nodes() if node in state.members}
+    idle = (view for view in nodes if uplink_of(view.member) not in busy)
+    return [view.member for view in idle if not unavailable_reason(view, state.settings)]
+
+
+def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
+    """Return whether an idle node could run the task itself at this time (ms), and the task can have relays."""
+    origins = origins_of(task.spec)
+    return (
+        node.may_run(task.spec.node, task.spec.tags.items())
+        and state.access_of(node.id, origins, now) is Access.FREE
+        and not any(hold_for(state, task, origin, now) for origin in origins)
+        # Its parts have not fitted together before.
+        and not retry.connection_options(task)
+        # aria2 would give up a connection because its relay is slow.
+        and task.spec.options.get("lowest-speed-limit", "0") == "0"
+    )
+
+
+def choose_relays(state: ClusterState, task: Task, idle: Iterable[Member], now: int) -> list[str]:
+    """Return the id of one node for each idle uplink, preferably of a machine that is always on."""
+    relays: dict[str, str] = {}
+    for node in sorted(idle, key=lambda node: (node.sleeps, node.id)):
+        if may_relay(state, task, node, now):
+            relays.setdefault(uplink_of(node), node.id)
+    return [*relays.values()]

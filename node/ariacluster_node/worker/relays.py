@@ -1,0 +1,129 @@
+"""Ask other nodes to relay ranges of a download, and relay for them; see `gateway/uplinks.py`.
+
+Both ends apply the same rules to their own copy of the state, so relays need neither the leader nor the log.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+
+import msgspec
+
+from ariacluster.domain import task_validation
+from ariacluster.domain.errors import Conflict, InvalidInput, NotReady, Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import FailureKind, Task
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.relay import RelayRequest, open_range
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.uplinks import Body
+from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay
+from ariacluster_node.state import retry
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import Throttle, race
+from ariacluster_node.worker.usage_meter import UsageMeter
+
+CHECK_INTERVAL_S = 0.1
+"""Seconds between two checks whether this node may go on with a range."""
+
+Write = Callable[[bytes], Awaitable[None]]
+
+
+class RelayClient:
+    """Implement `Relays`."""
+
+    def __init__(self, replica: Replica, node_status: NodeStatuses, peers: PeerClient, clock: Clock) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._peers = peers
+        self._clock = clock
+
+    def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
+        state = self._replica.state
+        idle = idle_nodes(state, self._node_status.views())
+        tasks = (state.tasks.get(task_id) for task_id in task_ids) if idle else ()
+        return {task.id: choose_relays(state, task, idle, self._clock.now()) for task in tasks if task}
+
+    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
+        if (member := self._replica.state.members.get(node)) is None:
+            raise NotReady("relay.refused")
+        return await self._peers.open_relay(member.api_address, task_id, msgspec.json.encode(request))
+
+
+class RelayServer:
+    """Fetches ranges for other nodes, within this node's speed limits. `me` has the tags that it was started with."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        network: Network,
+        credentials: CredentialStore,
+        usage: UsageMeter,
+        clock: Clock,
+        me: Member,
+    ) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._network = network
+        self._credentials = credentials
+        self._usage = usage
+        self._clock = clock
+        self._me = me
+        self._throttle = Throttle(self._speed_limit)
+
+    async def serve(self, node: str, task_id: str, body: bytes, begin: Callable[[int], Awaitable[Write]]) -> None:
+        """Answer the `RelayRequest` of a member. `begin` gets the number of bytes that follow. Errors as `Relays.open`."""
+        try:
+            request = msgspec.json.decode(body, type=RelayRequest)
+        except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+            raise InvalidInput("peer.not_decodable", error=error) from None
+
+        async def watch() -> None:
+            while self._allowed_task(node, task_id):  # noqa: ASYNC110
+                await asyncio.sleep(CHECK_INTERVAL_S)
+
+        try:
+            await race(self._send(self._allowed_task(node, task_id), request, begin), watch())
+        except GatewayError as error:
+            is_refusal = error.kind in (FailureKind.LINK, FailureKind.THROTTLED) or error.code == retry.RANGE_MISMATCH
+            raise (Conflict if is_refusal else Unavailable)(error.message) from None
+
+    def _allowed_task(self, node: str, task_id: str) -> Task:
+        """Return the task that `node` runs. Raises `NotReady` unless this node may relay for it now."""
+        state, me = self._replica.state, self._me
+        task = state.tasks.get(task_id)
+        is_idle = me.id in state.members and idle_nodes(state, [self._node_status.view(me.id)])
+        if not (is_idle and task and task.assigned_to == node and may_relay(state, task, me, self._clock.now())):
+            raise NotReady("relay.refused")
+        if problem := self._usage.cap_problem():  # the status report says so only seconds later
+            raise NotReady(problem)
+        return task
+
+    async def _send(self, task: Task, request: RelayRequest, begin: Callable[[int], Awaitable[Write]]) -> None:
+        spec = self._credentials.decrypt(task.spec)
+        task_validation.check_before_download(task.id, spec)
+        task_validation.check_link(request.link)
+        if request.stop <= request.start or not (request.link in spec.urls or task.document):
+            raise InvalidInput("relay.refused")
+        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
+        with closing(await open_range(session, request)) as response:
+            left = min(request.stop - request.start, response.extent.length or 0)
+            write = await begin(left)
+            async for block in response.blocks():
+                self._usage.count(task, len(block))
+                while block := block[:left]:
+                    length = await self._throttle.take(len(block))
+                    await write(block[:length])
+                    block, left = block[length:], left - length
+                if not left:
+                    return
+
+    def _speed_limit(self) -> int:
+        limits = self._replica.state.members.get(self._me.id, self._me).limits
+        return min(filter(None, (limits.download_limit, limits.upload_limit)), default=0)
