@@ -23,8 +23,8 @@ MAX_FILES, MAX_SERVERS = 10, 8
 
 
 def live_details(live: LiveResource, width: int) -> list[Text]:
-    """Return pieces, files and servers of a running download, as far as known."""
-    return [*_pieces(live, width), *_live_files(live, width), *_servers(live, width)]
+    """Return nodes, pieces, files and servers of a running download, as far as known."""
+    return [*_node_shares(live, width), *_pieces(live, width), *_live_files(live, width), *_servers(live, width)]
 
 
 def piece_map(pieces: str, count: int, width: int) -> list[str]:
@@ -43,6 +43,31 @@ def piece_map(pieces: str, count: int, width: int) -> list[str]:
         middle = 1 + min(int(share * (len(SHADES) - 2)), len(SHADES) - 3)
         shades.append(SHADES[-1] if share == 1 else SHADES[0] if share == 0 else SHADES[middle])
     return ["".join(shades[start : start + width]) for start in range(0, cells, width)]
+
+
+def _node_shares(live: LiveResource, width: int) -> list[Text]:
+    if not live.nodes:
+        return []
+    total = sum(node.downloaded for node in live.nodes) or 1
+    columns = [
+        Column("  NODE", min_width=10),
+        Column("UPLINK", min_width=7),
+        Column(priority=1),
+        *(Column(name, right=True) for name in ("SHARE", "FETCHED", "SPEED")),
+    ]
+    rows: list[list[Cell | Text]] = [
+        [
+            Cell(f"  {node.name}"),
+            Cell(node.uplink, "dim"),
+            bar(node.downloaded / total, BAR_WIDTH),
+            Cell(f"{node.downloaded / total:.0%}"),
+            Cell(units.format_size(node.downloaded)),
+            Cell(units.format_speed(node.speed) or "-", "cyan"),
+        ]
+        for node in live.nodes
+    ]
+    note = Text(f"other nodes relay parts of the file to {plain(live.nodes[0].name)}", style="dim")
+    return [Text(), *indent_wrapped(Text("Nodes  ", style="bold"), note, width), *table(columns, rows, width)]
 
 
 def _pieces(live: LiveResource, width: int) -> list[Text]:

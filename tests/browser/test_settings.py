@@ -56,6 +56,17 @@ async def test_invalid_setting_keeps_other_changes(cluster: BusySite, browser: B
         watched.clean()
 
 
+async def test_relays_are_turned_off(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+        page = await watched.open("/settings")
+        await page.get_by_label("Combine uplinks").uncheck()
+        await page.get_by_role("button", name="Save").click()
+        await expect(page.locator(".ac-savebar")).to_have_count(0)
+        await expect(page.get_by_label("Combine uplinks")).not_to_be_checked()
+        assert not cluster.state.settings.relay
+        watched.clean()
+
+
 async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")

@@ -2,10 +2,13 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from playwright.async_api import Browser, expect
 
+from ariacluster.protocol.resources import LiveNode, LiveResource
+from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import BusySite, busy_site
@@ -52,6 +55,30 @@ async def test_page_and_dialog_are_accessible_and_update_live(
         if phone:
             assert await page.evaluate("document.documentElement.scrollWidth") <= 390
         assert await page.evaluate("window.pwned") is None
+        watched.clean()
+
+
+async def test_page_shows_the_share_of_each_node(
+    cluster: BusySite, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task = await cluster.download("disk.iso")
+    own, relay, *_ = cluster.state.members.values()
+    nodes = [
+        LiveNode(id=own.id, name=own.name, uplink="default", downloaded=200_000_000, speed=125_000),
+        LiveNode(id=relay.id, name=relay.name, uplink=HOSTILE, downloaded=100_000_000, speed=0),
+    ]
+    fetch = AsyncMock(return_value=LiveResource(id=task.id, running=True, nodes=nodes))
+    monkeypatch.setattr(LiveDetails, "fetch", fetch)
+    async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
+        page = await watched.open(f"/tasks/{task.id}")
+        shares = page.get_by_role("list", name="Share per node")
+        await expect(shares.get_by_role("link")).to_have_text([own.name, relay.name])
+        await expect(shares.locator("small")).to_contain_text(["Main uplink", "Uplink <img"])
+        await expect(shares.locator(".ac-num")).to_have_text(["67%", "200 MB", "125 kB/s", "33%", "100 MB", "—"])
+        assert await watched.violations() == []
+        assert await page.evaluate("document.documentElement.scrollWidth") <= 390
+        fetch.return_value = LiveResource(id=task.id, running=True)
+        await expect(shares).to_have_count(0)
         watched.clean()
 
 

@@ -136,6 +136,7 @@ async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
     """Show all details of a task.
 
     Its state and what it waits for, its copies and transfers, the downloaded pieces, and past errors.
+    If other nodes relay parts of the download, how much each has fetched.
     For a paused torrent, all its files with their numbers for the option `select-file`.
     """
     async with invocation.client() as client:

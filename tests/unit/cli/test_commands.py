@@ -289,6 +289,9 @@ async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     assert "90 s" in shown["node_timeout"] and "0.5 s" in shown["retry_delay"]
     ran = await change("node_timeout=", "slots=", node_timeout=None, slots=None)
     assert ran.out.count("default") >= 2
+    for text, shown_as in (("off", "off"), ("on", "on"), ("False", "off"), ("true", "on"), ("off", "off"), ("", "on")):
+        await change(f"relay={text}", relay=shown_as == "on")
+        assert (await run("settings", "get", "relay")).out == f"{shown_as}\n"
 
 
 @pytest.mark.parametrize(
@@ -302,6 +305,7 @@ async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
         "origin_limits.a=x",
         "node_timeout=soon",
         "slots=many",
+        "relay=maybe",
     ],
 )
 async def test_invalid_setting_is_wrong_usage(api: ServedApi, run: Run, pair: str) -> None:

@@ -9,8 +9,9 @@ import msgspec
 import pytest
 
 from ariacluster.domain.task import Priority, TaskSpec
-from ariacluster.protocol.resources import BulkResult
+from ariacluster.protocol.resources import BulkResult, LiveNode, LiveResource
 from ariacluster_node.aria2.interface import Detail, DetailFile
+from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
 
@@ -166,5 +167,23 @@ async def test_show_prints_pieces_of_a_running_task(
     assert "Pieces  6 of 10, 1.05 MB each" in story and "  ████····██" in story
     assert "1 of 2 selected" in story and "50%  d/a.iso" in story and "d/no" not in story
     assert story.index("http://fast") < story.index("http://slow") and "3 seeders" in story
+    assert "UPLINK" not in story
     await site.complete(one)
     assert "Pieces" not in (await run("task", "show", "00000001")).out
+
+
+async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    await site.put("downloading")
+    nodes = [
+        LiveNode(id="a", name="nas", uplink="default", downloaded=200_000_000, speed=2_500_000),
+        LiveNode(id="b", name="attic", uplink="lte", downloaded=100_000_000, speed=0),
+    ]
+    monkeypatch.setattr(LiveDetails, "fetch", AsyncMock(return_value=LiveResource(id="1", running=True, nodes=nodes)))
+    story = (await run("task", "show", "00000001")).out
+    rows = [" ".join(filter(str.isascii, line.split())) for line in story.splitlines()]
+    assert rows[-4:] == [
+        "Nodes other nodes relay parts of the file to nas",
+        "NODE UPLINK SHARE FETCHED SPEED",
+        "nas default 67% 200 MB 2.50 MB/s",
+        "attic lte 33% 100 MB -",
+    ]

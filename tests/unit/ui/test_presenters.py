@@ -152,6 +152,7 @@ class TestSettings:
             ("node_timeout", "a while", "10 min"),
             ("max_attempts", "-1", "whole number"),
             ("max_attempts", "0", "Invalid value"),
+            ("relay", "maybe", "Invalid value"),
             ("origin_limits", [["", "4"]], "name of the server"),
         ],
     )

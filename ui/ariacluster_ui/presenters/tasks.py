@@ -4,6 +4,8 @@ import itertools
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from ariacluster.domain.member import host_port
 from ariacluster.protocol.resources import LiveResource, LocationResource, TaskResource, TransferResource
 from ariacluster.protocol.routes import SORTS
@@ -179,7 +181,7 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
 
 
 def live_row(live: LiveResource) -> dict[str, Any]:
-    """Pieces, files and servers of a download. The selected files come first."""
+    """Pieces, files, nodes and servers of a download. The selected files come first."""
     files = sorted(live.files, key=lambda file: not file.selected)
     return {
         "running": live.running,
@@ -191,6 +193,7 @@ def live_row(live: LiveResource) -> dict[str, Any]:
         "peers": [
             [host_port(peer.address, peer.port), peer.seeder, peer.speed, peer.upload_speed] for peer in live.peers
         ],
+        "nodes": msgspec.to_builtins(live.nodes),
         "trackers": live.trackers,
         "selectable": len(live.files) > 1 and live.files[0].number > 0,
         "seeders": live.seeders,

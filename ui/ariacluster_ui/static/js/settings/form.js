@@ -132,6 +132,7 @@ export default {
       <div class="ac-section-fields">
         <label v-for="f in section.fields" :key="f" :class="['ac-field', f === 'notify' && 'ac-wide-field']"><span>{{ t('set.' + f) }}</span>
           <input type="text" :name="f" v-model="form[f]" :placeholder="t('set.' + f + '.none')" autocomplete="off" spellcheck="false" :aria-invalid="errorField === f ? 'true' : null"><small>{{ t('set.' + f + '.help') }}</small></label>
+        <label v-if="section.name === 'data'" class="ac-check ac-wide-field"><input type="checkbox" name="relay" v-model="form.relay"><span>{{ t('set.relay') }}<small class="ac-muted">{{ t('set.relay.help') }}</small></span></label>
         <WeeklyHours v-if="section.name === 'speed'" :model-value="form.slow_hours" @update:model-value="setHours"/>
         <fieldset v-if="section.name === 'notify'" class="ac-choices ac-wide-field"><legend>{{ t('set.notify_on') }}</legend>
           <label v-for="kind in events" :key="kind" class="ac-check"><input type="checkbox" :value="kind" v-model="notifyOn" :disabled="form.notify_on === kind">{{ t('set.notify_on.' + kind) }}</label></fieldset>

@@ -18,6 +18,7 @@ import {
 import { CopiesCard, awayText, downloadUrl, isViewable } from "ariacluster/files/copies.js";
 import { groupProgress, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
+import { NodeShares } from "ariacluster/task_page/node_shares.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
 const VISIBLE_ACTIONS = 2; // the others are in the menu
@@ -26,7 +27,7 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { CopiesCard, FirstFileChoice, Icon, Menu, NodeChip, TorrentCard },
+  components: { CopiesCard, FirstFileChoice, Icon, Menu, NodeChip, NodeShares, TorrentCard },
   props: { icons: Object },
   emits: ["action", "choose", "ready", "start"],
   provide() {
@@ -252,6 +253,7 @@ export default {
       <button v-for="(action, i) in task.advice.actions" :key="action" type="button" :class="['ac-button', !i && 'ac-primary']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button></div>
     <p v-if="away" class="ac-warning">{{ away }}</p>
     <p v-else-if="reason && !task.advice" class="ac-task-reason"><Icon name="info"/><span><b v-if="task.assigned">{{ t('task.chosen_because') }}</b> {{ reason }}</span></p>
+    <NodeShares v-if="task.status === 'downloading' && live?.nodes.length" :nodes="live.nodes"/>
     <template v-if="task.status === 'downloading' && task.speed >= 1"><h2>{{ t('task.speed') }} <small>{{ t('task.speed_span', {time: duration(speeds.length || 1)}) }}</small></h2>
       <svg class="ac-task-chart" viewBox="0 0 600 72" preserveAspectRatio="none" aria-hidden="true"><path :d="chart.area"/><path :d="chart.line"/></svg></template>
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
