@@ -313,6 +313,7 @@ class Wiring:
             clock,
             self.copy_keeper,
             self.bandwidth,
+            self.relay_server,
         )
 
     def _create_api_services(self) -> None:

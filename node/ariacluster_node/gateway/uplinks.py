@@ -8,7 +8,7 @@ connections. That keeps all uplinks busy whatever their speeds are, because aria
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -32,7 +32,7 @@ BALANCE_INTERVAL_S = 0.05
 AVERAGE_S = 1.0
 """Time over which speeds are averaged."""
 
-MIN_REMAINING_S = 0.3
+MIN_REMAINING_S = 0.5
 """A part that ends sooner gains nothing from a new connection."""
 
 PATIENCE_S, MIN_SPEED_SHARE, MIN_SPEED = 5.0, 0.1, 1000
@@ -261,7 +261,16 @@ class UplinkBalancer:
         """Balance a download for as long as it has parts."""
         if not self._downloads:
             self._schedule()
-        self._downloads.add(download)
+        if download not in self._downloads:
+            self._downloads.add(download)
+            self._find_relays([download])
+
+    def _find_relays(self, downloads: Collection[DownloadUplinks]) -> None:
+        available = self.relays.available([one.task_id for one in downloads]) if self.relays else {}
+        for download in downloads:
+            before, download.relays = download.relays, available.get(download.task_id, ())
+            if download.relays and not before:
+                download.on_change()
 
     def _schedule(self) -> None:
         asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, _now())
@@ -270,11 +279,8 @@ class UplinkBalancer:
         self._downloads = {download for download in self._downloads if download.parts}
         if self._downloads:
             self._schedule()
-        available = self.relays.available([one.task_id for one in self._downloads]) if self.relays else {}
+        self._find_relays(self._downloads)
         for download in self._downloads:
-            before, download.relays = download.relays, available.get(download.task_id, ())
-            if download.relays and not before:
-                download.on_change()
             for share in download.shares.values():
                 share.measure(_now() - last_at)
         parts = [part for one in self._downloads if one.relays for part in one.parts if part.mirror.sends_ranges]

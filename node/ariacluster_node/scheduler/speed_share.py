@@ -100,7 +100,7 @@ class SpeedShares:
 
     def _use(self, report: StatusReport, share: int) -> Use:
         is_active = any(progress.active for progress in (*report.tasks.values(), *report.copies.values()))
-        return Use(report.download_speed, share, is_active)
+        return Use(report.download_speed + report.relayed_speed, share, is_active)
 
     def _equal_share(self, limit: int) -> int:
         workers = sum(not member.witness for member in self._replica.state.members.values())

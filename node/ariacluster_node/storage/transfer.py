@@ -22,7 +22,7 @@ from ariacluster.units import format_size
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
 from ariacluster_node.storage.safe_paths import open_regular, remove, sync_path
-from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.system.concurrency import SpeedMeter, Throttle
 
 log = structlog.get_logger()
 
@@ -45,8 +45,6 @@ SLOW_S = 1.0
 
 FOLLOW_S = 0.2
 """Seconds until a running download is asked again how far it is."""
-
-SPEED_WINDOW_S = 3.0
 
 
 class Mismatch(Conflict):
@@ -129,14 +127,12 @@ class Transfer:
         self._slots = slots
         self._files: dict[int, _Arriving] = {}
         self._written = asyncio.Condition()
-        self._received: deque[tuple[float, int]] = deque()
+        self._received = SpeedMeter()
 
     @property
     def speed(self) -> int:
         """Bytes per second."""
-        while self._received and self._received[0][0] < asyncio.get_running_loop().time() - SPEED_WINDOW_S:
-            self._received.popleft()
-        return int(sum(length for _, length in self._received) / SPEED_WINDOW_S)
+        return self._received.speed
 
     async def run(self, numbers: Collection[int] | None = None) -> Listing:
         """Fetch, compare and sync all files, or these. Return the listing with their digests.
@@ -228,7 +224,7 @@ class Transfer:
     def _window(self) -> int:
         """Return how many pieces should be under way at the current speed."""
         since = asyncio.get_running_loop().time() - READ_AHEAD_S
-        latest = islice(reversed(self._received), MAX_PIECES_IN_FLIGHT)
+        latest = islice(reversed(self._received.counts), MAX_PIECES_IN_FLIGHT)
         return max(PIECES_IN_FLIGHT, sum(length for at, length in latest if at > since) // PIECE_BYTES)
 
     async def _read(self, number: int, offset: int, length: int) -> bytes:
@@ -240,7 +236,7 @@ class Transfer:
             parts.append(data := await self._source.read(number, offset, allowed))
             offset, length = offset + len(data), length - len(data)
             self.completed += len(data)
-            self._received.append((asyncio.get_running_loop().time(), len(data)))
+            self._received.count(len(data))
         return b"".join(parts)
 
     async def _check(self, number: int, is_complete: bool) -> _Damage | None:

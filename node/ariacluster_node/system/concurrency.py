@@ -3,6 +3,7 @@
 import asyncio
 import math
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
@@ -13,6 +14,8 @@ U = TypeVar("U")
 
 TURN_S = 0.002
 """Seconds of a long loop before the event loop continues with other work."""
+
+SPEED_WINDOW_S = 3.0
 
 thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = ContextVar(
     "thread_slot", default=nullcontext
@@ -50,6 +53,24 @@ class Throttle:
             self._free_at = turn + granted / limit
         await asyncio.sleep(min(turn - now, max_wait))
         return granted
+
+
+class SpeedMeter:
+    """Measure a speed over the last `SPEED_WINDOW_S`. Read it regularly, because that frees the older counts."""
+
+    def __init__(self) -> None:
+        self.counts: deque[tuple[float, int]] = deque()
+        """Loop time and bytes, the oldest first."""
+
+    def count(self, length: int) -> None:
+        self.counts.append((asyncio.get_running_loop().time(), length))
+
+    @property
+    def speed(self) -> int:
+        """Bytes per second."""
+        while self.counts and self.counts[0][0] < asyncio.get_running_loop().time() - SPEED_WINDOW_S:
+            self.counts.popleft()
+        return int(sum(length for _, length in self.counts) / SPEED_WINDOW_S)
 
 
 class WakeEvent:

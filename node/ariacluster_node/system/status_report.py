@@ -57,6 +57,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """By task: its files that arrive from other nodes, or that are being verified."""
     undeleted: str = ""
     """Why the node can't delete the files of a removed task, or empty."""
+    relayed_speed: int = 0
+    """Bytes/s that relays bring for its downloads. They are part of the relays' `download_speed`, not of its own."""
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

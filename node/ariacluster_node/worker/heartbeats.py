@@ -25,6 +25,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
 from ariacluster_node.system.machine import Machine, SystemStats
 from ariacluster_node.system.status_report import StatusReport
+from ariacluster_node.worker.relays import RelayServer
 from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()
@@ -161,7 +162,9 @@ class Heartbeats:
         clock: ClusterClock,
         keeper: CopyKeeper,
         bandwidth: Bandwidth,
+        relay: RelayServer,
     ) -> None:
+        self._relay = relay
         self._keeper = keeper
         self._bandwidth = bandwidth
         self._replica = replica
@@ -253,9 +256,12 @@ class Heartbeats:
         stats = await self._machine_stats()
         totals = self._downloader.totals()
         now = self._clock.monotonic()
+        relayed_speed = min(totals.relayed_speed, totals.download_speed)
+        uplink_speed = totals.download_speed - relayed_speed + self._relay.sent.speed
         report = StatusReport(
             node=self._replica.node_id,
-            download_speed=totals.download_speed + self._bandwidth.speed,
+            download_speed=uplink_speed + self._bandwidth.speed,
+            relayed_speed=relayed_speed,
             upload_speed=totals.upload_speed,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
@@ -265,7 +271,7 @@ class Heartbeats:
             aria2_version=self._downloader.version,
             problem=self._worker.problem,
             evacuate=self._worker.evacuate,
-            peak_speed=self._peak.update(max(0, totals.download_speed - totals.relayed_speed), now),
+            peak_speed=self._peak.update(uplink_speed, now),
             completion_rate=self._worker.completion_rate,
             tasks=self._worker.progress(),
             spares=self._worker.spares,

@@ -25,7 +25,7 @@ from ariacluster_node.state import retry
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import Throttle, race
+from ariacluster_node.system.concurrency import SpeedMeter, Throttle, race
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 CHECK_INTERVAL_S = 0.1
@@ -75,6 +75,7 @@ class RelayServer:
         self._usage = usage
         self._clock = clock
         self._me = me
+        self.sent = SpeedMeter()
         self._throttle = Throttle(self._speed_limit)
 
     async def serve(self, node: str, task_id: str, body: bytes, begin: Callable[[int], Awaitable[Write]]) -> None:
@@ -120,6 +121,7 @@ class RelayServer:
                 while block := block[:left]:
                     length = await self._throttle.take(len(block))
                     await write(block[:length])
+                    self.sent.count(length)
                     block, left = block[length:], left - length
                 if not left:
                     return

@@ -3,11 +3,11 @@
 import asyncio
 import sys
 
-from . import decide, latency, links
+from . import decide, latency, links, one_file
 from .lines import Line
 from .parts import Parts, parser_of, progress, run_parts
 
-PARTS = ("links", "latency", "decide")
+PARTS = ("links", "one-file", "latency", "decide")
 
 
 async def main() -> int:
@@ -18,7 +18,8 @@ async def main() -> int:
         return [line for tasks in (1_000, 10_000, 100_000) for line in decide.measure(tasks, progress)]
 
     parts: Parts = {
-        "links": lambda: links.measure(1_000_000 if quick else 6_000_000, 1 if quick else 3, progress),
+        "links": lambda: links.measure(1_000_000 if quick else 6_000_000, 1 if quick else 5, progress),
+        "one-file": lambda: one_file.measure(20_000_000 if quick else 200_000_000, 1 if quick else 5, progress),
         "latency": lambda: latency.measure(20 if quick else 300, progress),
         "decide": decisions,
     }

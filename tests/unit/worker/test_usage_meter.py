@@ -70,3 +70,12 @@ async def test_statistics_are_bounded_and_survive_a_snapshot() -> None:
 )
 def test_billing_month_begins_on_the_chosen_day(today: str, first_day: int, month: tuple[str, str]) -> None:
     assert tuple(map(str, billing_month(date.fromisoformat(today), first_day))) == month
+
+
+async def test_relayed_bytes_are_not_counted_although_aria2_writes_them_later() -> None:
+    [node] = await FakeSite().up("m")
+    node.usage.start(Task(id="t", spec=SPEC, seq=1, created_at=0, updated_at=0), resumes=False)
+    for completed, relayed in ((100, 300), (500, 600), (1000, 600)):
+        node.usage.observe({"t": Download(gid="t", status="active", completed=completed, relayed_bytes=relayed)})
+    await node.usage.record()
+    assert node.usage.statistics().days[0].uplinks == {"default": 400}

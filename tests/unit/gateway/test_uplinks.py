@@ -1,0 +1,100 @@
+"""A part has the right bytes whatever its relay gets from the server."""
+
+import asyncio
+import random
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ariacluster.domain.errors import Conflict
+from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.relay import RelayRequest, open_range
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.uplinks import Body
+from tests.support.fakes.clock import FakeClock
+from tests.support.servers.scripted import Request, Response, Script, file, scripted
+
+SIZE, START = 6_000_000, 2_000_000
+DATA, OTHER = (random.Random(seed).randbytes(SIZE) for seed in (1, 2))
+SAME_HEAD = DATA[:START] + OTHER[START:]
+
+
+class LocalRelay:
+    """Makes the requests of a relay, with a header in place of its address."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+
+    def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
+        return {task_id: ["relay"] for task_id in task_ids}
+
+    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
+        try:
+            return await open_range(Session(self._network, FakeClock(), [request.link], ["Via: 1"], {}, ()), request)
+        except GatewayError as error:
+            raise Conflict(error.message) from None
+
+
+async def relayed_bytes(network: Network, folder: Path, for_relay: Script) -> int:
+    """Read and check the third of three connections, which goes to the relay."""
+    async with scripted(lambda one: for_relay(one) if "Via" in one.headers else file(one, DATA)) as server:
+        links = [f"{server.url}/f.bin"]
+        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), folder, lambda: None)
+        download.uplinks.balancer.relays = LocalRelay(network)
+        download.add_file(links, FileSpec())
+        with (
+            closing(await download.answer(0, "", ByteRange())),
+            closing(await download.answer(0, "", ByteRange(START // 2, START))),
+            closing(await download.answer(0, "", ByteRange(START))) as reply,
+        ):
+            is_right = b"".join([block async for block in reply.blocks]) == DATA[START:]
+        assert is_right
+        assert any("Via" in request.headers for request in server.requests)
+        assert (download.change, download.error) == (None, None)
+        assert not download.uplinks.balancer.load.total()
+        return download.uplinks.relayed_bytes
+
+
+async def test_relay_brings_its_part(network: Network, tmp_path: Path) -> None:
+    assert await relayed_bytes(network, tmp_path, lambda request: file(request, DATA)) == SIZE - START
+
+
+UNUSABLE: dict[str, Script] = {
+    "another address": lambda request: Response(403),
+    "another ETag": lambda request: file(request, SAME_HEAD, {"ETag": '"2"'}),
+    "a weak ETag": lambda request: file(request, SAME_HEAD, {"ETag": 'W/"1"'}),
+    "no ETag": lambda request: file(request, SAME_HEAD, {}),
+    "another size": lambda request: file(request, SAME_HEAD + b"x"),
+    "other first bytes": lambda request: file(request, OTHER),
+    "an encoding": lambda request: file(request, SAME_HEAD, {"ETag": '"1"', "Content-Encoding": "br"}),
+    "no ranges": lambda request: Response(200, {"ETag": '"1"', "Content-Type": "application/octet-stream"}, DATA),
+}
+
+
+@pytest.mark.parametrize("case", UNUSABLE)
+async def test_relay_without_the_same_file_brings_nothing(network: Network, tmp_path: Path, case: str) -> None:
+    assert await relayed_bytes(network, tmp_path, UNUSABLE[case]) == 0
+
+
+async def test_relay_stops_when_its_version_changes(network: Network, tmp_path: Path) -> None:
+    def for_relay(request: Request) -> Response:
+        is_early = request.headers["Range"].startswith(("bytes=0-", f"bytes={START}-"))
+        return file(request, DATA) if is_early else file(request, OTHER, {"ETag": '"2"'})
+
+    assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
+
+
+async def test_stalled_relay_loses_its_part(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def for_relay(request: Request) -> Response:
+        response = file(request, DATA)
+        return replace(response, cut=5000, cut_when=asyncio.Event()) if len(response.body) > 5000 else response
+
+    monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 1.0)
+    async with asyncio.timeout(20):
+        assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
