@@ -341,7 +341,7 @@ class Aria2Downloader:
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            if download.status != "waiting" and (running := self._running.get(download.gid)):
+            if download.status == "active" and (running := self._running.get(download.gid)):
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
@@ -455,7 +455,8 @@ class Aria2Downloader:
         )
         if job.document is None and gateway.files:
             file = gateway.files[0]
-            download = replace(download, validator=file.validator, page=file.page, is_index=file.is_index)
+            total = download.total or file.omitted_length
+            download = replace(download, total=total, validator=file.validator, page=file.page, is_index=file.is_index)
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
             return replace(

@@ -99,6 +99,8 @@ class FileSpec(NamedTuple):
     """If the file is a Metalink, its content is wanted."""
     listed: Listed | None = None
     """See `TaskSpec`."""
+    needs_length: bool = True
+    """aria2 must learn the size even of a file that arrives all at once; see `RemoteFile.omit_length`."""
 
     @property
     def metalink_size(self) -> int:
@@ -176,6 +178,7 @@ class RemoteFile:
         self.is_in_doubt = self.is_index = False
         self.is_chunked = False
         """aria2 has got a response without a length."""
+        self.omitted_length = 0
         self._session = session
         self._record = record
         self._spec = spec
@@ -235,6 +238,15 @@ class RemoteFile:
             response.close()
             raise self._changed(mirror)
         return response
+
+    def omit_length(self, response: Response) -> None:
+        """Don't tell aria2 the length of a new file if the first response has already brought all of it.
+
+        With a length, aria2 prepares to resume: it writes a control file, and all its downloads wait for two fsyncs.
+        """
+        needs_length = self._spec.needs_length or self._record.partial_files or "Digest" in response.headers
+        if not needs_length and 0 < len(response.head) == response.extent.size < MIN_RECORDED_BYTES:
+            self.is_chunked, self.omitted_length = True, len(response.head)
 
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""

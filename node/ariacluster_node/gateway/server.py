@@ -179,7 +179,7 @@ def _head(status: int, headers: dict[str, str]) -> bytes:
 
 
 async def _send(reply: Reply, writer: asyncio.StreamWriter) -> None:
-    """Send a response. It has a length whenever that is known, because aria2 doesn't check the range of a chunked one."""
+    """Send a response. It has a length if aria2 may ask for ranges, because it doesn't check that of a chunked one."""
     is_chunked = reply.length is None
     framing = {"Transfer-Encoding": "chunked"} if is_chunked else {"Content-Length": str(reply.length)}
     head = _head(reply.status, {**reply.headers, **framing})

@@ -82,6 +82,10 @@ class Steering:
         finally:
             self._streams.remove(stream)
 
+    @property
+    def has_speed_limit(self) -> bool:
+        return any(throttle.is_active for throttle in self._throttles)
+
     async def admit(self, length: int) -> int:
         """Wait until the speed limits let some of these bytes pass, and return how many.
 

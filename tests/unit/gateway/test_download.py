@@ -13,9 +13,10 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.steering import STEERING_S, Stream
+from ariacluster_node.system.concurrency import Throttle
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until
-from tests.support.servers.scripted import file, scripted
+from tests.support.servers.scripted import file, listening, scripted
 
 SIZE = 8_000_000
 
@@ -48,3 +49,21 @@ async def test_huge_file_does_not_reach_aria2(download: GatewayDownload, monkeyp
     monkeypatch.setattr("ariacluster_node.gateway.remote_file.MAX_SIZE", SIZE - 1)
     with pytest.raises(GatewayError, match="too_large"):
         await download.answer(0, "", ByteRange())
+
+
+@pytest.mark.parametrize("reason", ["", "asked for", "digest", "speed limit", "partial file", "incomplete"])
+async def test_small_file_gets_a_length_only_for_a_reason(network: Network, tmp_path: Path, reason: str) -> None:
+    size = 4_000 if reason == "incomplete" else 1_000
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        digest = b"Digest: SHA=x\r\n" if reason == "digest" else b""
+        writer.write(b"HTTP/1.1 200 OK\r\n%bContent-Length: %d\r\n\r\n%b" % (digest, size, bytes(min(size, 2_000))))
+
+    async with listening(serve) as address:
+        links, throttle = [f"http://{address}/f.bin"], Throttle(lambda: 100 if reason == "speed limit" else 0)
+        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None, [throttle])
+        download.record.partial_files = {"other.bin"} if reason == "partial file" else set()
+        download.add_file(links, FileSpec(needs_length=reason == "asked for"))
+        with closing(await download.answer(0, "", ByteRange())) as reply:
+            assert (reply.length, download.files[0].omitted_length) == ((size, 0) if reason else (None, size))
