@@ -10,7 +10,7 @@ from tests.support import nodes
 from . import memory, speed, status
 from .testbed import testbed
 
-PARTS = ("large", "small", "memory", "status", "redirect", "redirect-always")
+PARTS = ("large", "memory", "status", "redirect", "redirect-always")
 MB = 1_000_000
 
 
@@ -23,7 +23,6 @@ async def main() -> int:
     async with testbed(wanted.node) as bed:
         parts: Parts = {
             "large": lambda: speed.large(bed, size, rounds),
-            "small": lambda: speed.small(bed, 200 if quick else 2_000, rounds),
             "memory": lambda: memory.measure(bed, 20 if quick else 200, 3 if quick else 30),
             "status": lambda: status.measure(bed, size, rounds),
             "redirect": lambda: speed.redirect(bed, "signed", size // 5, min(rounds, 3)),

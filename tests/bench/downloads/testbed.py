@@ -21,7 +21,7 @@ from tests.support import nodes, processes
 from tests.support.servers import nginx
 
 MEMORY = "/dev/shm"
-"""A disk would be slower than the downloads, and only the node waits for it."""
+"""A disk would be slower than the downloads."""
 
 TIMEOUT_S = 300
 POLL_S = 0.5
