@@ -41,12 +41,12 @@ async def measure(size: int, rounds: int, progress: Callable[[str], None]) -> li
 
 async def _round(size: int) -> tuple[float, ...]:
     """Return the seconds of aria2c, the extra bytes in percent, and the seconds of the cluster without and with faults."""
-    async with Lab(hosts=HOSTS + 1) as lab:
+    async with Lab(hosts=HOSTS) as lab:
         origin = await lab.origin()
-        # aria2c has a host of its own, so that it can run at the same time.
-        single = lab.hosts.pop()
-        await single.shape_uplink(origin, "20mbit")
         await start_cluster(lab)
+        # aria2c has a host of its own, so that it can run at the same time.
+        single = await lab.add("alone")
+        await single.shape_uplink(origin, "20mbit")
         async with asyncio.TaskGroup() as group:
             alone = group.create_task(_aria2c(single, origin.url(f"/bytes/{size}/alone")))
             times = [
@@ -67,7 +67,7 @@ async def _aria2c(host: Host, url: str) -> float:
 
 async def _download(lab: Lab, origin: LanOrigin, size: int, name: str, fault: Fault | None) -> float:
     """Return the seconds until the file is completed, and check it. The fault hits a relay halfway."""
-    for host in lab.hosts:
+    for host in lab.hosts[:HOSTS]:
         await host.shape_uplink(origin, "20mbit")
     first, path, begun = lab.hosts[0], f"/bytes/{size}/{name}", time.perf_counter()
     task_id = (await first.post("/tasks", {"url": origin.url(path)}))["id"]
