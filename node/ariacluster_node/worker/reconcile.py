@@ -311,4 +311,6 @@ def _report_published(folder: StagingFolder | None, task: Task) -> ReportComplet
 def _publish_complete(folder: StagingFolder | None, task: Task) -> PublishFiles | None:
     """Return the action that publishes a complete download, whatever happened to its attempt, unless the task now asks
     for other files."""
-    return PublishFiles(task) if folder is not None and folder.content_hash == content_hash(task.spec) else None
+    if folder is None or folder.content_hash is None:
+        return None
+    return PublishFiles(task) if folder.content_hash == content_hash(task.spec) else None
