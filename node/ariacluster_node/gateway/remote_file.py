@@ -201,6 +201,8 @@ class RemoteFile:
         """Return whether another node may ask this link for ranges, and could tell that they have the same version."""
         if not mirror.allows_more_requests or mirror.error or self.change or self.is_in_doubt or self.is_chunked:
             return False
+        if self._session.has_entered_cookies:  # a site may end a browser's session when a second address uses it
+            return False
         # The links of a listing have hashes for other reasons, such as the commit of a model.
         is_public, version = self._spec.listed is not None or not mirror.is_personal, self.known_version(mirror)
         return bool(is_public and version.validator and version.size and not version.encoding)

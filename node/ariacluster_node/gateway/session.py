@@ -252,6 +252,10 @@ class Session:
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
         """By server that has asked for Digest authentication (RFC 7616)."""
 
+    @property
+    def has_entered_cookies(self) -> bool:
+        return any(line.lower().startswith("cookie:") for line in self._lines)
+
     def trusts(self, url: str) -> bool:
         """Return whether the server of `url` may get the secrets."""
         return is_trusted(url, self.links) or is_trusted(url, self._trusted_hosts)

@@ -1,8 +1,11 @@
 """Spread aria2's connections over this node's uplink and those of idle nodes, which act as relays.
 
-aria2 doesn't notice. Each of its requests is a `Part`, which can continue on another uplink at any byte. So relays add no
-connection to a server, and the part of a relay that fails goes on here. A new part takes the uplink with the fewest
-connections. That keeps all uplinks busy whatever their speeds are, because aria2 splits the ranges that lag behind.
+aria2 doesn't notice. Each of its requests is a `Part`, which can continue on another uplink at any byte. So relays share the
+download's connections, and the part of a relay that fails goes on here. A new part takes the uplink with the fewest
+connections, unless another one is much faster. That keeps all uplinks busy, because aria2 splits the ranges that lag behind.
+
+A link may expire or be used up at any time, while its open responses go on. So a part makes few requests, and keeps its
+response until the next uplink has one.
 """
 
 import asyncio
@@ -16,8 +19,10 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.relay import RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
+from ariacluster_node.gateway.steering import Steering
 
 log = structlog.get_logger()
 
@@ -27,10 +32,16 @@ DIRECT = ""
 PIECE_BYTES = 1024 * 1024
 """aria2 splits a file only at multiples of this."""
 
+MAX_HALVED_BYTES = 4 * PIECE_BYTES
+"""aria2 splits mostly such short parts, at the end of a download. A longer one takes one request."""
+
 BALANCE_INTERVAL_S = 0.05
 
 AVERAGE_S = 1.0
 """Time over which speeds are averaged."""
+
+MIN_MEASURED_S = 0.7 * AVERAGE_S
+"""The weight that an average has after a good second. Until then, a speed says more about TCP's slow start."""
 
 MIN_REMAINING_S = 0.5
 """A part that ends sooner gains nothing from a new connection."""
@@ -87,8 +98,12 @@ class Share:
     def part_speed(self) -> float:
         return self.speed / max(1, self.parts)
 
+    @property
+    def is_measured(self) -> bool:
+        return self._recent_s >= MIN_MEASURED_S
+
     def measure(self, passed_s: float) -> None:
-        if self.parts or self.downloaded > self._measured:
+        if (self.parts and self.downloaded) or self.downloaded > self._measured:
             kept = math.exp(-passed_s / AVERAGE_S)
             self._recent_bytes = self._recent_bytes * kept + self.downloaded - self._measured
             self._recent_s, self._measured = self._recent_s * kept + passed_s, self.downloaded
@@ -109,6 +124,8 @@ class DownloadUplinks:
     def __init__(self, balancer: "UplinkBalancer", task_id: str, on_change: Callable[[], None]) -> None:
         self.balancer, self.task_id, self.on_change = balancer, task_id, on_change
         self.relays: Sequence[str] = ()
+        self.steering = Steering(())
+        """That of the download, which knows its limits."""
         self.parts: list[Part] = []
         self.shares: defaultdict[str, Share] = defaultdict(Share)
         self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
@@ -140,13 +157,15 @@ class Part:
         self._body, self._blocks = body, body.blocks() if body else None
         self._body_node = self.node
         self._patience_s = PATIENCE_S
-        self._reading: asyncio.Timeout | None = None
+        self._opening: asyncio.Timeout | None = None
         for other in uplinks.parts:
             if other.file is file and other.position <= start < other.end:
                 other.end = start
         uplinks.parts.append(self)
         uplinks.balancer.watch(uplinks)
         self._count(1)
+        if not body:
+            uplinks.balancer.place(self)
 
     @property
     def choices(self) -> list[str]:
@@ -157,12 +176,12 @@ class Part:
         return (self.end - self.position) / max(1.0, self.uplinks.shares[self.node].part_speed)
 
     def move(self, node: str) -> None:
-        """Continue on another uplink at once."""
+        """Continue on another uplink with the next block."""
         self._count(-1)
         self.node, self._patience_s = node, PATIENCE_S
         self._count(1)
-        if self._reading and not self._reading.expired():
-            self._reading.reschedule(_now())
+        if self._opening and not self._opening.expired():
+            self._opening.reschedule(_now())
 
     def close(self) -> None:
         """End the part. Call this exactly once."""
@@ -175,16 +194,16 @@ class Part:
         while self.position < self._stop:
             node, began = self.node, _now()
             try:
-                async with asyncio.timeout(None if node == DIRECT else self._patience_s) as self._reading:
+                async with asyncio.timeout(None if node == DIRECT else self._patience_s):
                     block = (await self._read(node))[: self._stop - self.position]
-            except (TimeoutError, AriaClusterError) as error:
-                self._reading = None
-                self._close_body()
-                if node == self.node:  # otherwise `move` has interrupted the read
-                    self._leave_relay(error)
+            except (TimeoutError, AriaClusterError, GatewayError) as error:
+                if node == self._body_node:
+                    self._close_body()
+                if isinstance(error, GatewayError) and not self._body:
+                    raise
+                if node == self.node:  # otherwise `move` has interrupted the request
+                    self._leave_uplink(error)
                 continue
-            finally:
-                self._reading = None
             min_speed = max(MIN_SPEED, MIN_SPEED_SHARE * self.uplinks.shares[DIRECT].part_speed)
             self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - began) + len(block) / min_speed)
             self.uplinks.shares[node].downloaded += len(block)
@@ -194,13 +213,18 @@ class Part:
     async def _read(self, node: str) -> bytes:
         if self._blocks and self._body_node == node and (block := await anext(self._blocks, b"")):
             return block
-        # The old connection ends first, so that the server never sees more than aria2 has.
-        self._close_body()
+        if node == self._body_node or not self.uplinks.steering.spare_connections:  # the server may have a limit
+            self._close_body()
         if self.position >= self.end:
             await asyncio.sleep(HANG_UP_S)
             self.end = self._stop
-        self._body, self._body_node = await self._open(node), node
-        self._blocks = self._body.blocks()
+        try:
+            async with asyncio.timeout(None) as self._opening:
+                body = await self._open(node)
+        finally:
+            self._opening = None
+        self._close_body()
+        self._body, self._body_node, self._blocks = body, node, body.blocks()
         return await anext(self._blocks)
 
     async def _open(self, node: str) -> Body:
@@ -217,21 +241,24 @@ class Part:
         return body
 
     def _next_stop(self, node: str) -> int:
-        """Return where the next request ends: halfway, because aria2 may give the second half to another connection, and
-        the bytes that are on their way then are lost. A link that no relay could use may not work again, so it gets one."""
+        """Return where the next request ends: halfway through a short part, because aria2 may give the second half to
+        another connection, and the bytes that are on their way then are lost. A link that no relay could use may not work
+        again, so it gets one request."""
         if node == DIRECT and not self.uplinks.relayed_bytes:
             return self._stop
+        if self.end - self.position > MAX_HALVED_BYTES:
+            return self.end
         piece = max((self.position + self.end) // 2 // PIECE_BYTES, self.position // PIECE_BYTES + 1)
         return min(piece * PIECE_BYTES, self.end)
 
-    def _leave_relay(self, error: Exception) -> None:
+    def _leave_uplink(self, error: Exception) -> None:
         record = self.uplinks.records[self.node, self.mirror.link]
-        if record.not_before <= _now():  # its other parts fail at the same time
+        if self.node != DIRECT and record.not_before <= _now():  # its other parts fail at the same time
             reason = error.detail if isinstance(error, AriaClusterError) else "too slow"
             log.info("relay left out", task=self.uplinks.task_id, node=self.node, reason=reason)
             record.not_before = math.inf if isinstance(error, Conflict) else _now() + record.pause_s
             record.pause_s = min(MAX_PAUSE_S, 2 * record.pause_s)
-        self.move(min(self.choices, key=self.uplinks.balancer.load.__getitem__))
+        self.move(self._body_node if self._body else min(self.choices, key=self.uplinks.balancer.load.__getitem__))
 
     def _count(self, parts: int) -> None:
         self.uplinks.shares[self.node].parts += parts
@@ -283,19 +310,30 @@ class UplinkBalancer:
         for download in self._downloads:
             for share in download.shares.values():
                 share.measure(_now() - last_at)
-        parts = [part for one in self._downloads if one.relays for part in one.parts if part.mirror.sends_ranges]
+        parts = [part for one in self._downloads if one.relays for part in one.parts]
         for part in sorted(parts, key=lambda part: -part.remaining_s):
-            better = (node for node in part.choices if self._gains(part, node))
-            if (node := min(better, key=self.load.__getitem__, default=None)) is not None:
-                part.move(node)
+            if part.mirror.sends_ranges and not part.mirror.error:
+                self.place(part)
+
+    def place(self, part: Part) -> None:
+        """Move a part if another uplink is much better for it."""
+        better = (node for node in part.choices if self._gains(part, node))
+        if (node := min(better, key=self.load.__getitem__, default=None)) is not None:
+            part.move(node)
 
     def _gains(self, part: Part, node: str) -> bool:
         """Return whether a move is worth the bytes that are on their way to the old connection."""
         if part.remaining_s < MIN_REMAINING_S:
             return False
-        shares = part.uplinks.shares
-        is_much_faster = not self.load[node] and shares[node].speed > 2 * shares[part.node].speed > 0
-        return is_much_faster or self.load[part.node] >= 2 * (self.load[node] + 1)
+        old, new = part.uplinks.shares[part.node], part.uplinks.shares[node]
+        is_much_faster, is_shared = new.speed / (new.parts + 1) > 2 * old.part_speed, self.load[part.node] > 1
+        if not self.load[node]:
+            # A relay that has brought nothing yet may have lost its uplink.
+            return is_shared or (is_much_faster and (old.speed > 0 or node == DIRECT))
+        if old.is_measured and new.is_measured:
+            # Many servers limit each connection, so one that waits on a slow uplink is missing on a fast one.
+            return is_shared and is_much_faster
+        return self.load[part.node] >= 2 * (self.load[node] + 1)
 
 
 def _now() -> float:

@@ -2,8 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,8 +16,9 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.relay import RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.session import Session
-from ariacluster_node.gateway.uplinks import Body
+from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
 from tests.support.fakes.clock import FakeClock
+from tests.support.processes import until
 from tests.support.servers.scripted import Request, Response, Script, file, scripted
 
 SIZE, START = 6_000_000, 2_000_000
@@ -98,3 +99,57 @@ async def test_stalled_relay_loses_its_part(network: Network, tmp_path: Path, mo
     monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 1.0)
     async with asyncio.timeout(20):
         assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
+
+
+@asynccontextmanager
+async def connected(
+    network: Network, folder: Path, script: Script, count: int, headers: Sequence[str] = ()
+) -> AsyncIterator[list[Part]]:
+    """Yield the parts of `count` connections. The third is the relay's first, and the last has nearly the whole file."""
+    async with scripted(script) as server:
+        links = [f"{server.url}/f.bin"]
+        download = GatewayDownload(Session(network, FakeClock(), links, headers, {}, ()), folder, lambda: None)
+        download.uplinks.balancer.relays = LocalRelay(network)
+        download.add_file(links, FileSpec())
+        with ExitStack() as replies:
+            for number in range(count):
+                replies.enter_context(closing(await download.answer(0, "", ByteRange(number * 1000))))
+            yield download.uplinks.parts
+
+
+@pytest.mark.parametrize(
+    ("count", "node"), [(3, "relay"), (3, DIRECT), (2, "relay")], ids=["stays", "returns", "leaves"]
+)
+async def test_running_part_survives_expiry_of_its_link(
+    network: Network, tmp_path: Path, count: int, node: str
+) -> None:
+    has_expired = False
+    async with connected(
+        network, tmp_path, lambda one: Response(410) if has_expired else file(one, DATA), count
+    ) as parts:
+        start, blocks = parts[-1].position, parts[-1].blocks()
+        first, has_expired = await anext(blocks), True
+        parts[-1].move(node)
+        is_right = first + b"".join([block async for block in blocks]) == DATA[start:]
+        assert is_right
+
+
+async def test_download_with_entered_cookie_has_no_relay(network: Network, tmp_path: Path) -> None:
+    async with connected(network, tmp_path, lambda one: file(one, DATA), 3, ["Cookie: session=1"]) as parts:
+        assert parts[-1].choices == [DIRECT]
+
+
+async def test_slow_relay_keeps_one_connection(network: Network, tmp_path: Path) -> None:
+    async with connected(network, tmp_path, lambda one: file(one, DATA), 6) as parts:
+        shares = parts[0].uplinks.shares
+        for node, downloaded in ((DIRECT, 10_000), ("relay", 1000)):
+            shares[node].downloaded = downloaded
+            shares[node].measure(1.0)
+        await until(lambda: shares["relay"].parts == 1, "the others have moved", timeout=5)
+
+
+async def test_idle_node_takes_part_of_silent_relay(network: Network, tmp_path: Path) -> None:
+    async with connected(network, tmp_path, lambda one: file(one, DATA), 3) as parts:
+        parts[0].uplinks.shares[DIRECT].downloaded = SIZE
+        parts[0].uplinks.balancer.load.update({DIRECT: -2})  # as if its own parts had ended
+        await until(lambda: parts[-1].node == DIRECT, "the part has moved", timeout=5)
