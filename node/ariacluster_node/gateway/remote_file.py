@@ -247,7 +247,7 @@ class RemoteFile:
         With a length, aria2 prepares to resume: it writes a control file, and all its downloads wait for two fsyncs.
         """
         needs_length = self._spec.needs_length or self._record.partial_files or "Digest" in response.headers
-        if not needs_length and 0 < len(response.head) == response.extent.size < MIN_RECORDED_BYTES:
+        if not needs_length and response.head and response.extent.size == len(response.head) < MIN_RECORDED_BYTES:
             self.is_chunked, self.omitted_length = True, len(response.head)
 
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
