@@ -200,6 +200,7 @@ class Aria2Downloader:
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
         uplinks = DownloadUplinks(self._balancer, job.gid, self._notify)
+        uplinks.has_connection_limit = job.connections > 0
         gateway = GatewayDownload(
             session, job.folder, self._notify, throttles, counts_tries=job.counts_tries, uplinks=uplinks
         )

@@ -86,7 +86,6 @@ class GatewayDownload:
         self.record = VersionRecord(folder)
         self.steering = Steering(throttles)
         self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
-        self.uplinks.steering = self.steering
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""

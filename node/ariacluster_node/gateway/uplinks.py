@@ -4,7 +4,7 @@ aria2 doesn't notice. Each of its requests is a `Part`, which can continue on an
 download's connections, and the part of a relay that fails goes on here. A new part takes the uplink with the fewest
 connections, unless another one is much faster. That keeps all uplinks busy, because aria2 splits the ranges that lag behind.
 
-A link may expire or be used up at any time, while its open responses go on. So a part makes few requests, and keeps its
+A link may expire or be used up at any time, while its open responses go on. So a part makes one request, and keeps its
 response until the next uplink has one.
 """
 
@@ -22,7 +22,6 @@ from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.relay import RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
-from ariacluster_node.gateway.steering import Steering
 
 log = structlog.get_logger()
 
@@ -30,10 +29,7 @@ DIRECT = ""
 """In place of a relay's node id: this node's own uplink."""
 
 PIECE_BYTES = 1024 * 1024
-"""aria2 splits a file only at multiples of this."""
-
-MAX_HALVED_BYTES = 4 * PIECE_BYTES
-"""aria2 splits mostly such short parts, at the end of a download. A longer one takes one request."""
+"""aria2 splits only a larger file."""
 
 BALANCE_INTERVAL_S = 0.05
 
@@ -52,8 +48,8 @@ PATIENCE_S, MIN_SPEED_SHARE, MIN_SPEED = 5.0, 0.1, 1000
 FIRST_PAUSE_S, MAX_PAUSE_S = 2.0, 300.0
 """Time until a relay that has failed is asked for the same link again. It doubles with each failure."""
 
-HANG_UP_S = 0.2
-"""Time for aria2 to close a connection that has reached the bytes of another one."""
+CLOSE_S = 0.1
+"""Time for the end of a connection to reach the server, before the next one arrives there on another uplink."""
 
 
 class Body(Protocol):
@@ -124,8 +120,8 @@ class DownloadUplinks:
     def __init__(self, balancer: "UplinkBalancer", task_id: str, on_change: Callable[[], None]) -> None:
         self.balancer, self.task_id, self.on_change = balancer, task_id, on_change
         self.relays: Sequence[str] = ()
-        self.steering = Steering(())
-        """That of the download, which knows its limits."""
+        self.has_connection_limit = False
+        """The server must not get one more connection, even for the moment in which a part moves."""
         self.parts: list[Part] = []
         self.shares: defaultdict[str, Share] = defaultdict(Share)
         self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
@@ -213,11 +209,10 @@ class Part:
     async def _read(self, node: str) -> bytes:
         if self._blocks and self._body_node == node and (block := await anext(self._blocks, b"")):
             return block
-        if node == self._body_node or not self.uplinks.steering.spare_connections:  # the server may have a limit
+        if node == self._body_node or self.uplinks.has_connection_limit:
             self._close_body()
-        if self.position >= self.end:
-            await asyncio.sleep(HANG_UP_S)
-            self.end = self._stop
+        if self.uplinks.has_connection_limit:
+            await asyncio.sleep(CLOSE_S)
         try:
             async with asyncio.timeout(None) as self._opening:
                 body = await self._open(node)
@@ -228,7 +223,7 @@ class Part:
         return await anext(self._blocks)
 
     async def _open(self, node: str) -> Body:
-        uplinks, stop = self.uplinks, self._next_stop(node)
+        uplinks, stop = self.uplinks, self._stop
         if node == DIRECT:
             return await self.file.open(self.mirror, ByteRange(self.position, stop))
         record, version = uplinks.records[node, self.mirror.link], self.file.known_version(self.mirror)
@@ -239,17 +234,6 @@ class Part:
         )
         record.has_worked = True
         return body
-
-    def _next_stop(self, node: str) -> int:
-        """Return where the next request ends: halfway through a short part, because aria2 may give the second half to
-        another connection, and the bytes that are on their way then are lost. A link that no relay could use may not work
-        again, so it gets one request."""
-        if node == DIRECT and not self.uplinks.relayed_bytes:
-            return self._stop
-        if self.end - self.position > MAX_HALVED_BYTES:
-            return self.end
-        piece = max((self.position + self.end) // 2 // PIECE_BYTES, self.position // PIECE_BYTES + 1)
-        return min(piece * PIECE_BYTES, self.end)
 
     def _leave_uplink(self, error: Exception) -> None:
         record = self.uplinks.records[self.node, self.mirror.link]

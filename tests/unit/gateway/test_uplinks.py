@@ -86,6 +86,8 @@ async def test_relay_without_the_same_file_brings_nothing(network: Network, tmp_
 async def test_relay_stops_when_its_version_changes(network: Network, tmp_path: Path) -> None:
     def for_relay(request: Request) -> Response:
         is_early = request.headers["Range"].startswith(("bytes=0-", f"bytes={START}-"))
+        if is_early:  # the server shortens the range, so the relay has to ask again
+            request.headers["Range"] = request.headers["Range"].replace(str(SIZE - 1), str(2 * START))
         return file(request, DATA) if is_early else file(request, OTHER, {"ETag": '"2"'})
 
     assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
