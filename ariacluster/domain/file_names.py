@@ -7,6 +7,7 @@ import unicodedata
 from collections.abc import Callable, Iterable
 from email.errors import MessageError
 from email.header import decode_header, make_header
+from functools import cache
 from itertools import count
 from urllib.parse import unquote_to_bytes
 
@@ -213,7 +214,6 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
     """Return a path of its own for each file. `rename` makes one name acceptable. `claim` gets each new path and whether it is
     a folder, and returns False if it is taken; that name gets a number."""
     folders: dict[tuple[str, str], str] = {}
-    prefixes: dict[str, str] = {}  # thousands of files may share a folder that is thousands of levels deep
     numbers = count(1)  # one series for all names, so that no number is tried twice
 
     def free(folder: str, name: str, is_folder: bool) -> str:
@@ -222,19 +222,17 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
             name = numbered(wanted, next(numbers))
         return folder + name
 
+    @cache  # thousands of files may share a folder that is thousands of levels deep
     def folder_for(prefix: str) -> str:
         folder = ""
         for parent in prefix.split("/")[:-1]:
             if (folder, parent) not in folders:
                 folders[folder, parent] = f"{free(folder, parent, True)}/"
             folder = folders[folder, parent]
-        prefixes[prefix] = folder
         return folder
 
     parts = (path.rpartition("/") for path in paths)
-    return [
-        free(prefixes.get(parent + slash) or folder_for(parent + slash), name, False) for parent, slash, name in parts
-    ]
+    return [free(folder_for(parent + slash), name, False) for parent, slash, name in parts]
 
 
 def folded(path: str) -> str:

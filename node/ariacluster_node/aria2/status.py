@@ -67,12 +67,6 @@ def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyT
 def fold(root: str, family: Iterable[Entry]) -> Download:
     """Combine the downloads of a job. The result is complete when all are, and failed as soon as one has failed."""
     family = list(family)
-    if (
-        len(family) == 1
-        and family[0].status == "waiting"
-        and not (family[0].total_length or family[0].completed_length)
-    ):
-        return Download(gid=root, status="waiting")  # hundreds of small files wait in every poll
     status = _worst(entry.status for entry in family)
     failed = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
     return Download(
