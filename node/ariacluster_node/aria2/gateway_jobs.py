@@ -74,7 +74,6 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
             has_checksum=job.checksum is not None,
             follows_metalink=job.follows("metalink"),
             listed=job.listed,
-            needs_length=len(job.urls) > 1 or job.checksum is not None or job.is_set("dry-run"),
         )
         prepared = GatewayJob(download.add_file(job.urls, spec), options)
         # The version record needs to know the name that aria2 uses.

@@ -100,7 +100,6 @@ class GatewayDownload:
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
         self._allows_retries = not counts_tries
-        self._has_replied = False
         self._testing_ranges = asyncio.Lock()
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
@@ -205,10 +204,7 @@ class GatewayDownload:
                 part = Part(self.uplinks, file, mirror, wanted.start, stop, None)
                 return part, Extent(wanted.start, stop - wanted.start, size), {}
         body: Body
-        body = response = response or await file.open(mirror, wanted)
-        if not (self._has_replied or self.steering.has_speed_limit):
-            file.omit_length(response)
-        self._has_replied = True
+        body = response = response or await file.open(mirror, wanted, may_read_ahead=not self.steering.has_speed_limit)
         start, length, whole = response.extent
         if length and (whole or 0) > PIECE_BYTES:
             body = Part(self.uplinks, file, mirror, start, start + length, response)

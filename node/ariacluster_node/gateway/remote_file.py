@@ -99,8 +99,6 @@ class FileSpec(NamedTuple):
     """If the file is a Metalink, its content is wanted."""
     listed: Listed | None = None
     """See `TaskSpec`."""
-    needs_length: bool = True
-    """aria2 must learn the size even of a file that arrives all at once; see `RemoteFile.omit_length`."""
 
     @property
     def metalink_size(self) -> int:
@@ -182,6 +180,7 @@ class RemoteFile:
         self._session = session
         self._record = record
         self._spec = spec
+        self._has_several_links = len(links) > 1
         self._on_change = on_change
         self._versions: Versions = {}
         """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
@@ -211,10 +210,13 @@ class RemoteFile:
         """Return the version of the bytes that a mirror has sent."""
         return self._versions[mirror.key]
 
-    async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
+    async def open(
+        self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False, may_read_ahead: bool = False
+    ) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
 
         `for_reader`: another version doesn't end the download, whose open connections may still bring all of the old one.
+        `may_read_ahead`: no speed limit applies.
         """
         now = asyncio.get_running_loop().time
         if error := self.change or (mirror.error if now() < mirror.not_before else None):
@@ -228,6 +230,8 @@ class RemoteFile:
             if not for_reader:
                 self._note_change(mirror, error)
             raise
+        if may_read_ahead:
+            await self._omit_length(response)
         # To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once.
         mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
@@ -241,14 +245,19 @@ class RemoteFile:
             raise self._changed(mirror)
         return response
 
-    def omit_length(self, response: Response) -> None:
-        """Don't tell aria2 the length of a new file if the first response has already brought all of it.
+    async def _omit_length(self, response: Response) -> None:
+        """Don't tell aria2 the length of a small, new file if all of it arrives soon.
 
         With a length, aria2 prepares to resume: it writes a control file, and all its downloads wait for two fsyncs.
         """
-        needs_length = self._spec.needs_length or self._record.partial_files or "Digest" in response.headers
-        if not needs_length and response.head and response.extent.size == len(response.head) < MIN_RECORDED_BYTES:
-            self.is_chunked, self.omitted_length = True, len(response.head)
+        is_new = not (self._has_sent or self._record.partial_files)
+        is_verified = self._spec.has_checksum or self._spec.in_metalink or "Digest" in response.headers
+        if not is_new or is_verified or self._has_several_links or self._session.options.get("dry-run") == "true":
+            return
+        # The block size bounds the memory of all connections together.
+        size, limit = response.extent.size or 0, min(MIN_RECORDED_BYTES, self._session.network.block_bytes)
+        if 0 < size < limit and await response.read_ahead(size):
+            self.is_chunked, self.omitted_length = True, size
 
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""

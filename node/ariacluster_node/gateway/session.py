@@ -63,6 +63,9 @@ HEAD_BYTES = 1024
 HEAD_TIMEOUT_S = 2.0
 """A server that trickles is judged by what it has sent this long after its first byte."""
 
+READ_AHEAD_S = 0.5
+"""Time for the rest of a small file. A new connection needs four more round trips for 256 KiB (RFC 6928)."""
+
 TRANSFER_HEADERS = frozenset(
     {
         "accept-encoding", "connection", "content-length", "expect", "if-match", "if-modified-since", "if-none-match",
@@ -139,6 +142,18 @@ class Response:
         if decoded:
             with suppress(zlib.error):
                 self.head = zlib.decompressobj(wbits=47).decompress(self._first, MAX_BLOCK_BYTES)
+
+    async def read_ahead(self, length: int) -> bool:
+        """Return whether this many bytes arrive soon. Call this before `extend`. Cancellation closes the response."""
+        try:
+            with suppress(TimeoutError, GatewayError):  # `blocks` meets the error again, after the bytes before it
+                async with asyncio.timeout(READ_AHEAD_S):
+                    while len(self._first) < length and (block := await self._read()):
+                        self._first += block
+        except BaseException:
+            self.close()
+            raise
+        return len(self._first) >= length
 
     def extend(self, reopen: Reopen, stop: int | None, known_size: int) -> None:
         """Make the body reach `stop`, or the end of the file, with further requests. `known_size`: 0 if unknown.

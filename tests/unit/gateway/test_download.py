@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, nullcontext
 from pathlib import Path
 
 import pytest
@@ -51,19 +51,35 @@ async def test_huge_file_does_not_reach_aria2(download: GatewayDownload, monkeyp
         await download.answer(0, "", ByteRange())
 
 
-@pytest.mark.parametrize("reason", ["", "asked for", "digest", "speed limit", "partial file", "incomplete"])
+@pytest.mark.parametrize(
+    "reason", ["", "checksum", "mirror", "dry run", "digest", "speed limit", "partial file", "incomplete", "stalled"]
+)
 async def test_small_file_gets_a_length_only_for_a_reason(network: Network, tmp_path: Path, reason: str) -> None:
-    size = 4_000 if reason == "incomplete" else 1_000
+    size, has_replied = 6_000 if reason in ("incomplete", "stalled") else 4_000, asyncio.Event()
+    download: GatewayDownload
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         digest = b"Digest: SHA=x\r\n" if reason == "digest" else b""
-        writer.write(b"HTTP/1.1 200 OK\r\n%bContent-Length: %d\r\n\r\n%b" % (digest, size, bytes(min(size, 2_000))))
+        writer.write(b'HTTP/1.1 200 OK\r\nETag: "1"\r\n%bContent-Length: %d\r\n\r\n%b' % (digest, size, bytes(2_000)))
+        await until(lambda: download.files[0].validator, "the gateway to check the first bytes")
+        writer.write(bytes(2_000))
+        if reason == "stalled":
+            await has_replied.wait()
+            writer.write(bytes(2_000))
 
     async with listening(serve) as address:
-        links, throttle = [f"http://{address}/f.bin"], Throttle(lambda: 100 if reason == "speed limit" else 0)
-        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None, [throttle])
+        links, throttle = [f"http://{address}/f.bin"], Throttle(lambda: 100_000 if reason == "speed limit" else 0)
+        links += [f"http://{address}/mirror.bin"] if reason == "mirror" else []
+        session = Session(network, FakeClock(), links, (), {"dry-run": "true"} if reason == "dry run" else {}, ())
+        download = GatewayDownload(session, tmp_path, lambda: None, [throttle])
         download.record.partial_files = {"other.bin"} if reason == "partial file" else set()
-        download.add_file(links, FileSpec(needs_length=reason == "asked for"))
+        download.add_file(links, FileSpec(has_checksum=reason == "checksum"))
         with closing(await download.answer(0, "", ByteRange())) as reply:
             assert (reply.length, download.files[0].omitted_length) == ((size, 0) if reason else (None, size))
+            has_replied.set()
+            received = b""
+            with pytest.raises(GatewayError) if reason == "incomplete" else nullcontext():
+                async for block in reply.blocks:
+                    received += block
+            assert len(received) == (4_000 if reason == "incomplete" else size)
