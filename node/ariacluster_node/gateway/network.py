@@ -86,11 +86,17 @@ class Reach(Enum):
         return self is Reach.ANY or not is_local(address)
 
 
-class Route(NamedTuple):
-    """The way to a server. `addresses`: those of the proxy or else of the server, all within `reach`."""
+class Access(NamedTuple):
+    """The proxy for a server, and the addresses that a connection may use."""
 
     proxy: Proxy | None
     reach: Reach
+
+
+class Route(NamedTuple):
+    """The way to a server. `addresses`: those of the proxy or else of the server, all of them checked."""
+
+    proxy: Proxy | None
     addresses: list[str]
     destination: str = ""
     """The server's name or address for the proxy."""
@@ -124,7 +130,7 @@ class Network:
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}
         self._loading_certificates = asyncio.Lock()
-        self._pools: dict[tuple[Proxy | None, Reach], aiohttp.ClientSession] = {}
+        self._pools: dict[Access, aiohttp.ClientSession] = {}
         self._reused: list[socket.socket] = []
         self._lookups: dict[str, tuple[float, asyncio.Task[list[str]]]] = {}
         """When each lookup began (loop time), and its result."""
@@ -153,25 +159,29 @@ class Network:
 
     async def route(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Route:
         """Return the way to a server. Raises `GatewayError` if it has no address that the task may use."""
+        return await self._resolve(target, *self.access_for(target, options, local_servers))
+
+    def access_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Access:
+        """Like `route`, but without a name lookup. Raises `GatewayError`."""
         usual = self.usual_reach
         if (proxy := self.proxy_for(target, options, local_servers)) is None:
             is_permitted = usual is not Reach.ANY and f"{target.host}:{target.port}" in local_servers
-            return await self._resolve(target, None, Reach.THIS_MACHINE if is_permitted else usual)
+            return Access(None, Reach.THIS_MACHINE if is_permitted else usual)
         # Other names are for the proxy to look up.
         if is_own_name(target.host) or ip_of(target.host.rstrip(".")):
             _within(usual, target.host, ["127.0.0.1" if is_own_name(target.host) else target.host.rstrip(".")])
         if proxy.scheme not in _PROXY_SCHEMES or not proxy.host:
             raise proxy_error(proxy, NO_CONNECTION, "proxy.invalid")
-        return await self._resolve(target, proxy, Reach.ANY if proxy.of_node else usual)
+        return Access(proxy, Reach.ANY if proxy.of_node else usual)
 
     async def _resolve(self, target: Url, proxy: Proxy | None, reach: Reach) -> Route:
         if proxy is None:
-            return Route(None, reach, await self.addresses(target.host, reach))
+            return Route(None, await self.addresses(target.host, reach))
         destination = target.host
         if proxy.scheme in ("socks4", "socks5"):  # IPv4 first, because many proxies have nothing else
             destination = min(await self.addresses(target.host, self.usual_reach), key=lambda address: ":" in address)
         try:
-            return Route(proxy, reach, await self.addresses(proxy.host, reach), destination)
+            return Route(proxy, await self.addresses(proxy.host, reach), destination)
         except GatewayError as error:
             raise proxy_error(proxy, error.code, error.message) from None
 
@@ -206,13 +216,16 @@ class Network:
                 self._tls[checks_name] = context
         return self._tls[checks_name]
 
-    async def pool(self, route: Route) -> aiohttp.ClientSession:
-        """Return the shared client for a route. It tunnels through the proxy, unless a request has the argument `proxy`."""
+    async def pool(self, access: Access) -> aiohttp.ClientSession:
+        """Return a shared client, which checks the addresses of each new connection.
+
+        It tunnels through the proxy, unless a request has the argument `proxy`.
+        """
         if len(self._pools) > MAX_POOLS:
-            await self._pools.pop(next(key for key in self._pools if key[0])).close()
-        key = route.proxy, route.reach
-        self._pools[key] = self._pools.pop(key) if key in self._pools else _create_client(_Connector(self, *key))
-        return self._pools[key]
+            await self._pools.pop(next(key for key in self._pools if key.proxy)).close()
+        client = self._pools.pop(access, None)
+        self._pools[access] = client or _create_client(_Connector(self, *access))
+        return self._pools[access]
 
     async def open_stream(
         self, route: Route, target: Url, connect_timeout: float, timeout: float, *, tunnels: bool = True

@@ -157,6 +157,16 @@ async def test_idle_connections_are_limited(network: Network, monkeypatch: pytes
         await until(lambda: len(closed) == 3, "all but two connections to close")
 
 
+async def test_address_is_checked_once_for_each_connection(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    is_allowed = iter([True, False])
+    monkeypatch.setattr(network_module.Reach, "allows", lambda *_: next(is_allowed))
+    async with scripted(lambda request: Response(headers={"Connection": request.path[1:]}, body=b"x")) as server:
+        for connection in ("keep-alive", "close"):
+            assert await fetch(network, f"{server.url}/{connection}") == b"x"
+        with pytest.raises(GatewayError, match="local_server"):
+            await fetch(network, f"{server.url}/close")
+
+
 async def test_connection_from_a_lost_address_is_not_reused(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     connections: list[asyncio.StreamWriter] = []
 
