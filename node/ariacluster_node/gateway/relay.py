@@ -22,10 +22,18 @@ class RelayRequest(msgspec.Struct, frozen=True):
     version: Version
     start: Annotated[int, msgspec.Meta(ge=0)]
     stop: Annotated[int, msgspec.Meta(ge=1)]
+    personal_targets: tuple[str, ...] = ()
+    """See `Mirror`. The relay must not use them: a short link leads every client to the same personal one."""
 
 
 async def open_range(session: Session, request: RelayRequest) -> Response:
     """Return a response with a known length that begins at the wanted byte and has the version. Raises `GatewayError`."""
+
+    def check_redirect(target: str) -> None:
+        if target in request.personal_targets:
+            raise GatewayError(retry.RANGE_MISMATCH, "relay.refused")
+
+    session.check_redirect = check_redirect
     if request.version.head:
         with closing(await _open(session, request, ByteRange(0, HEAD_BYTES))) as first:
             await first.read_head()

@@ -121,6 +121,8 @@ class Mirror:
     address: str = ""
     """Where the link has led last, after `redirects` redirects; empty if it answers itself."""
     redirects: int = 0
+    personal_targets: tuple[str, ...] = ()
+    """The addresses on that way that are personal; see `is_personal`."""
     signs_ranges: bool = False
     """Its addresses work only for the range that the link was asked for."""
     knows_if_range: bool = True
@@ -137,7 +139,7 @@ class Mirror:
     @cached_property
     def is_personal(self) -> bool:
         """Its server may revoke it when a second address uses it."""
-        return has_token(self.link) or bool(_SIGNED.search(self.link))
+        return _is_personal(self.link)
 
     @cached_property
     def key(self) -> str:
@@ -297,6 +299,8 @@ class RemoteFile:
             mirror.signs_ranges |= bool(refusal and wanted.headers and mirror.redirects and not plain_hops)
             if not address:
                 mirror.redirects = response.redirects if response.url != mirror.link else 0
+                targets = response.targets if self._spec.listed is None else ()  # as in `can_be_relayed`
+                mirror.personal_targets = tuple(filter(_is_personal, targets))
             mirror.address = "" if mirror.signs_ranges or response.url == mirror.link else response.url
             return response
         assert refusal is not None
@@ -603,6 +607,10 @@ async def _sends_clock(known: Version, seen: Version, ask_again: ReadVersion) ->
         if not is_clock(known, answers):
             return False
     return True
+
+
+def _is_personal(link: str) -> bool:
+    return has_token(link) or bool(_SIGNED.search(link))
 
 
 def _is_metalink(name: str, response: Response) -> bool:

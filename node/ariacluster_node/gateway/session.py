@@ -88,11 +88,11 @@ _UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
 
 class Response:
-    """A successful response. `url`: the address that has answered, after `redirects` redirects. The caller closes it."""
+    """A successful response. `url`: the address that has answered, after redirects to `targets`. The caller closes it."""
 
-    def __init__(self, raw: aiohttp.ClientResponse, url: str, redirects: int) -> None:
+    def __init__(self, raw: aiohttp.ClientResponse, url: str, targets: Sequence[str]) -> None:
         assert isinstance(raw, LenientResponse)
-        self.url, self.redirects = url, redirects
+        self.url, self.targets, self.redirects = url, targets, len(targets)
         self.status, self.headers = raw.status, raw.headers
         self.head = b""
         """See `read_head`."""
@@ -263,6 +263,8 @@ class Session:
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
         self._trusted_hosts = [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
+        self.check_redirect: Callable[[str], None] = lambda _: None
+        """Gets the target of each redirect before it is requested. May raise `GatewayError`."""
         self._cookies = Cookies()
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
         """By server that has asked for Digest authentication (RFC 7616)."""
@@ -291,12 +293,13 @@ class Session:
         `address`: begin there, because the link has led there before. The first `plain_hops` requests don't get `headers`.
         """
         url = address or link
+        targets: list[str] = []
         try:
             for redirects in range(MAX_REDIRECTS + 1):
                 raw = await self._send(method, link, url, headers if redirects >= plain_hops else {})
                 try:
                     if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
-                        return Response(raw, url, redirects)
+                        return Response(raw, url, targets)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw)
                 except BaseException:
@@ -304,6 +307,8 @@ class Session:
                     raise
                 raw.release()
                 url = self._follow(url, raw.headers["Location"])
+                self.check_redirect(url)
+                targets.append(url)
             raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
         except GatewayError as error:
             error.is_redirected = url != link

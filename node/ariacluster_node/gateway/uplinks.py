@@ -229,9 +229,8 @@ class Part:
         record, version = uplinks.records[node, self.mirror.link], self.file.known_version(self.mirror)
         version = replace(version, head="") if record.has_worked else version
         assert uplinks.balancer.relays is not None
-        body = await uplinks.balancer.relays.open(
-            node, uplinks.task_id, RelayRequest(self.mirror.link, version, self.position, stop)
-        )
+        request = RelayRequest(self.mirror.link, version, self.position, stop, self.mirror.personal_targets)
+        body = await uplinks.balancer.relays.open(node, uplinks.task_id, request)
         record.has_worked = True
         return body
 

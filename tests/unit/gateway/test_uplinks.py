@@ -19,7 +19,7 @@ from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until
-from tests.support.servers.scripted import Request, Response, Script, file, scripted
+from tests.support.servers.scripted import Request, Response, Script, file, redirect, scripted
 
 SIZE, START = 6_000_000, 2_000_000
 DATA, OTHER = (random.Random(seed).randbytes(SIZE) for seed in (1, 2))
@@ -155,3 +155,21 @@ async def test_idle_node_takes_part_of_silent_relay(network: Network, tmp_path: 
         parts[0].uplinks.shares[DIRECT].downloaded = SIZE
         parts[0].uplinks.balancer.load.update({DIRECT: -2})  # as if its own parts had ended
         await until(lambda: parts[-1].node == DIRECT, "the part has moved", timeout=5)
+
+
+@pytest.mark.parametrize("token", ["first", "own"])
+async def test_relay_follows_redirect_only_to_signed_address_of_its_own(
+    network: Network, tmp_path: Path, token: str
+) -> None:
+    used = set()
+
+    def script(request: Request) -> Response:
+        if not request.query:
+            return redirect(f"/f.bin?token={token if 'Via' in request.headers else 'first'}")
+        if "Via" in request.headers:
+            used.add(request.query["token"])
+        return file(request, DATA)
+
+    async with connected(network, tmp_path, script, 3) as parts:
+        assert await anext(parts[-1].blocks())
+        assert used == {token} - {"first"}
