@@ -11,9 +11,9 @@ response until the next uplink has one.
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import structlog
 from msgspec.structs import replace
@@ -24,6 +24,8 @@ from ariacluster_node.gateway.relay import RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
 
 log = structlog.get_logger()
+
+T = TypeVar("T")
 
 DIRECT = ""
 """In place of a relay's node id: this node's own uplink."""
@@ -44,6 +46,9 @@ MIN_REMAINING_S = 0.5
 
 PATIENCE_S, MIN_SPEED_SHARE, MIN_SPEED = 5.0, 0.1, 1000
 """A relay loses a part that falls this many seconds behind this share of a direct connection's speed, or this many bytes/s."""
+
+STALL_S = 1.0
+"""A relay has failed if it was silent for this long when a part leaves it. Otherwise it would get the next part at once."""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 2.0, 300.0
 """Time until a relay that has failed is asked for the same link again. It doubles with each failure."""
@@ -153,7 +158,8 @@ class Part:
         self._body, self._blocks = body, body.blocks() if body else None
         self._body_node = self.node
         self._patience_s = PATIENCE_S
-        self._opening: asyncio.Timeout | None = None
+        self._waiting: asyncio.Timeout | None = None
+        self._next_block: asyncio.Future[bytes] | None = None
         for other in uplinks.parts:
             if other.file is file and other.position <= start < other.end:
                 other.end = start
@@ -172,12 +178,12 @@ class Part:
         return (self.end - self.position) / max(1.0, self.uplinks.shares[self.node].part_speed)
 
     def move(self, node: str) -> None:
-        """Continue on another uplink with the next block."""
+        """Continue on another uplink. A relay may have stalled, so don't wait for its next block."""
         self._count(-1)
         self.node, self._patience_s = node, PATIENCE_S
         self._count(1)
-        if self._opening and not self._opening.expired():
-            self._opening.reschedule(_now())
+        if self._waiting and not self._waiting.expired():
+            self._waiting.reschedule(_now())
 
     def close(self) -> None:
         """End the part. Call this exactly once."""
@@ -193,12 +199,13 @@ class Part:
                 async with asyncio.timeout(None if node == DIRECT else self._patience_s):
                     block = (await self._read(node))[: self._stop - self.position]
             except (TimeoutError, AriaClusterError, GatewayError) as error:
-                if node == self._body_node:
+                is_interrupted = node != self.node and isinstance(error, TimeoutError)
+                if node == self._body_node and not is_interrupted:
                     self._close_body()
                 if isinstance(error, GatewayError) and not self._body:
                     raise
-                if node == self.node:  # otherwise `move` has interrupted the request
-                    self._leave_uplink(error)
+                if not is_interrupted or _now() - began > STALL_S:
+                    self._leave_uplink(node, error)
                 continue
             min_speed = max(MIN_SPEED, MIN_SPEED_SHARE * self.uplinks.shares[DIRECT].part_speed)
             self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - began) + len(block) / min_speed)
@@ -207,20 +214,33 @@ class Part:
             yield block
 
     async def _read(self, node: str) -> bytes:
-        if self._blocks and self._body_node == node and (block := await anext(self._blocks, b"")):
+        if self._blocks and self._body_node == node and (block := await self._read_body(self._blocks)):
             return block
         if node == self._body_node or self.uplinks.has_connection_limit:
             self._close_body()
         if self.uplinks.has_connection_limit:
             await asyncio.sleep(CLOSE_S)
-        try:
-            async with asyncio.timeout(None) as self._opening:
-                body = await self._open(node)
-        finally:
-            self._opening = None
+        body = await self._unless_moved(self._open(node))
         self._close_body()
         self._body, self._body_node, self._blocks = body, node, body.blocks()
-        return await anext(self._blocks)
+        return await self._read_body(self._blocks)
+
+    async def _read_body(self, blocks: AsyncIterator[bytes]) -> bytes:
+        if self._body_node == DIRECT:
+            return await anext(blocks, b"")
+        # A cancelled read would end the response, which the part needs again if its move fails.
+        self._next_block = reading = self._next_block or asyncio.ensure_future(anext(blocks, b""))
+        await self._unless_moved(asyncio.wait([reading]))
+        self._next_block = None
+        return reading.result()
+
+    async def _unless_moved(self, work: Awaitable[T]) -> T:
+        """Return the result. Raises `TimeoutError` if the part moves meanwhile."""
+        try:
+            async with asyncio.timeout(None) as self._waiting:
+                return await work
+        finally:
+            self._waiting = None
 
     async def _open(self, node: str) -> Body:
         uplinks, stop = self.uplinks, self._stop
@@ -234,23 +254,26 @@ class Part:
         record.has_worked = True
         return body
 
-    def _leave_uplink(self, error: Exception) -> None:
-        record = self.uplinks.records[self.node, self.mirror.link]
-        if self.node != DIRECT and record.not_before <= _now():  # its other parts fail at the same time
+    def _leave_uplink(self, node: str, error: Exception) -> None:
+        record = self.uplinks.records[node, self.mirror.link]
+        if node != DIRECT and record.not_before <= _now():  # its other parts fail at the same time
             reason = error.detail if isinstance(error, AriaClusterError) else "too slow"
-            log.info("relay left out", task=self.uplinks.task_id, node=self.node, reason=reason)
+            log.info("relay left out", task=self.uplinks.task_id, node=node, reason=reason)
             record.not_before = math.inf if isinstance(error, Conflict) else _now() + record.pause_s
             record.pause_s = min(MAX_PAUSE_S, 2 * record.pause_s)
-        self.move(self._body_node if self._body else min(self.choices, key=self.uplinks.balancer.load.__getitem__))
+        if node == self.node:
+            self.move(self._body_node if self._body else min(self.choices, key=self.uplinks.balancer.load.__getitem__))
 
     def _count(self, parts: int) -> None:
         self.uplinks.shares[self.node].parts += parts
         self.uplinks.balancer.load[self.node] += parts
 
     def _close_body(self) -> None:
+        if self._next_block and not self._next_block.cancel() and not self._next_block.cancelled():
+            self._next_block.exception()  # asyncio would log an error that nobody has looked at
         if self._body:
             self._body.close()
-        self._body = self._blocks = None
+        self._body = self._blocks = self._next_block = None
 
 
 class UplinkBalancer:

@@ -173,3 +173,21 @@ async def test_relay_follows_redirect_only_to_signed_address_of_its_own(
     async with connected(network, tmp_path, script, 3) as parts:
         assert await anext(parts[-1].blocks())
         assert used == {token} - {"first"}
+
+
+async def test_part_leaves_stalled_relay_without_waiting_for_it(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def script(request: Request) -> Response:
+        response = file(request, DATA)
+        stalls = "Via" in request.headers and len(response.body) > 5000
+        return replace(response, cut=1, cut_when=asyncio.Event()) if stalls else response
+
+    monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 60.0)
+    async with connected(network, tmp_path, script, 3) as parts, asyncio.timeout(5):
+        start, blocks = parts[-1].position, parts[-1].blocks()
+        first = await anext(blocks)
+        parts[-1].uplinks.balancer.relays = None
+        asyncio.get_running_loop().call_later(0.1, parts[-1].move, DIRECT)
+        is_right = first + b"".join([block async for block in blocks]) == DATA[start:]
+        assert is_right
