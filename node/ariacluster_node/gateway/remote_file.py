@@ -123,6 +123,8 @@ class Mirror:
     redirects: int = 0
     personal_targets: tuple[str, ...] = ()
     """The addresses on that way that are personal; see `is_personal`."""
+    latency_s: float = 0.0
+    """The time that its first response has taken."""
     signs_ranges: bool = False
     """Its addresses work only for the range that the link was asked for."""
     knows_if_range: bool = True
@@ -223,6 +225,7 @@ class RemoteFile:
         now = asyncio.get_running_loop().time
         if error := self.change or (mirror.error if now() < mirror.not_before else None):
             raise error.with_traceback(None)
+        began = now()
         try:
             response = await self._open_any_address(mirror, wanted)
         except GatewayError as error:
@@ -232,6 +235,7 @@ class RemoteFile:
             if not for_reader:
                 self._note_change(mirror, error)
             raise
+        mirror.latency_s = mirror.latency_s or now() - began
         if may_read_ahead:
             await self._omit_length(response)
         # To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once.

@@ -194,9 +194,11 @@ class Part:
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the bytes. Raises `GatewayError` if the server fails this node."""
         while self.position < self._stop:
-            node, began = self.node, _now()
+            # A server that is slow to respond is not the fault of the relay, which makes up to two requests.
+            node, is_open = self.node, self._body and self._body_node == self.node
+            due = _now() + (0 if is_open else 2 * self.mirror.latency_s)
             try:
-                async with asyncio.timeout(None if node == DIRECT else self._patience_s):
+                async with asyncio.timeout_at(None if node == DIRECT else due + self._patience_s):
                     block = (await self._read(node))[: self._stop - self.position]
             except (TimeoutError, AriaClusterError, GatewayError) as error:
                 is_interrupted = node != self.node and isinstance(error, TimeoutError)
@@ -204,11 +206,11 @@ class Part:
                     self._close_body()
                 if isinstance(error, GatewayError) and not self._body:
                     raise
-                if not is_interrupted or _now() - began > STALL_S:
+                if not is_interrupted or _now() - due > STALL_S:
                     self._leave_uplink(node, error)
                 continue
             min_speed = max(MIN_SPEED, MIN_SPEED_SHARE * self.uplinks.shares[DIRECT].part_speed)
-            self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - began) + len(block) / min_speed)
+            self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - due) + len(block) / min_speed)
             self.uplinks.shares[node].downloaded += len(block)
             self.position += len(block)
             yield block

@@ -191,3 +191,15 @@ async def test_part_leaves_stalled_relay_without_waiting_for_it(
         asyncio.get_running_loop().call_later(0.1, parts[-1].move, DIRECT)
         is_right = first + b"".join([block async for block in blocks]) == DATA[start:]
         assert is_right
+
+
+async def test_relay_gets_the_time_that_a_slow_server_needs(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script(request: Request) -> Response:
+        await asyncio.sleep(0.6)
+        return file(request, DATA)
+
+    monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 1.0)
+    async with connected(network, tmp_path, script, 3) as parts:
+        assert len(await anext(parts[-1].blocks())) == parts[-1].uplinks.relayed_bytes
