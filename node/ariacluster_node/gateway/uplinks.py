@@ -136,6 +136,16 @@ class DownloadUplinks:
     def relayed_bytes(self) -> int:
         return sum(share.downloaded for node, share in self.shares.items() if node != DIRECT)
 
+    def set_relays(self, relays: Sequence[str]) -> None:
+        """Note which nodes may relay now. One that comes back needs no pause: it has failed because it was busy or away."""
+        before, self.relays = self.relays, relays
+        if new := set(relays).difference(before):
+            for (node, _), record in self.records.items():
+                if node in new and record.not_before < math.inf:
+                    record.not_before, record.pause_s = 0.0, FIRST_PAUSE_S
+            if not before:
+                self.on_change()
+
     def relays_for(self, file: RemoteFile, mirror: Mirror) -> list[str]:
         """Return the nodes that may be asked for this link now."""
         if not (self.relays and mirror.sends_ranges and file.can_be_relayed(mirror)):
@@ -303,9 +313,7 @@ class UplinkBalancer:
     def _find_relays(self, downloads: Collection[DownloadUplinks]) -> None:
         available = self.relays.available([one.task_id for one in downloads]) if self.relays else {}
         for download in downloads:
-            before, download.relays = download.relays, available.get(download.task_id, ())
-            if download.relays and not before:
-                download.on_change()
+            download.set_relays(available.get(download.task_id, ()))
 
     def _schedule(self) -> None:
         asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, _now())

@@ -203,3 +203,13 @@ async def test_relay_gets_the_time_that_a_slow_server_needs(
     monkeypatch.setattr("ariacluster_node.gateway.uplinks.PATIENCE_S", 1.0)
     async with connected(network, tmp_path, script, 3) as parts:
         assert len(await anext(parts[-1].blocks())) == parts[-1].uplinks.relayed_bytes
+
+
+async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: Network, tmp_path: Path) -> None:
+    async with connected(network, tmp_path, lambda one: file(one, DATA), 3) as parts:
+        uplinks = parts[-1].uplinks
+        uplinks.records["relay", parts[-1].mirror.link].not_before = asyncio.get_running_loop().time() + 300
+        uplinks.balancer.relays = None
+        await until(lambda: not uplinks.relays, "the relay is busy", timeout=5)
+        uplinks.balancer.relays = LocalRelay(network)
+        await until(lambda: "relay" in parts[-1].choices, "the relay may be asked", timeout=5)
