@@ -5,6 +5,7 @@ import hashlib
 import re
 import secrets
 import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -100,7 +101,8 @@ class GatewayDownload:
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
         self._allows_retries = not counts_tries
-        self._testing_ranges = asyncio.Lock()
+        self._testing_ranges: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """By link."""
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
         self._delays: dict[str, tuple[float, GatewayError]] = {}
@@ -196,7 +198,7 @@ class GatewayDownload:
         response = None
         if wanted.start and self.uplinks.relays and file.can_be_relayed(mirror):
             # aria2 opens its connections all at once. The first one shows whether the others can go to relays.
-            async with self._testing_ranges:
+            async with self._testing_ranges[mirror.link]:
                 response = await file.open(mirror, wanted) if mirror.sends_ranges is None else None
             size = file.known_version(mirror).size
             stop = min(wanted.stop or size, size)

@@ -213,3 +213,26 @@ async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: Network, 
         await until(lambda: not uplinks.relays, "the relay is busy", timeout=5)
         uplinks.balancer.relays = LocalRelay(network)
         await until(lambda: "relay" in parts[-1].choices, "the relay may be asked", timeout=5)
+
+
+async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: Network, tmp_path: Path) -> None:
+    asked, may_answer = asyncio.Event(), asyncio.Event()
+
+    async def script(request: Request) -> Response:
+        if request.path == "/slow" and "Range" in request.headers:
+            asked.set()
+            await may_answer.wait()
+        return file(request, DATA)
+
+    async with scripted(script) as server, asyncio.timeout(5), asyncio.TaskGroup() as group:
+        links = [f"{server.url}/slow", f"{server.url}/fast"]
+        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        download.uplinks.balancer.relays = LocalRelay(network)
+        download.add_file(links, FileSpec())
+        for number in range(2):
+            (await download.answer(number, "", ByteRange())).close()
+        slow = group.create_task(download.answer(0, "", ByteRange(START)))
+        await asked.wait()
+        (await download.answer(1, "", ByteRange(2 * START))).close()
+        may_answer.set()
+        (await slow).close()
