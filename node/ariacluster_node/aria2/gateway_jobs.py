@@ -152,7 +152,10 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
     is_slow = 0 < status.speed * MIN_REMAINING_S < status.total - status.completed
     if status.status != "active" or not (is_slow or download.uplinks.relays) or not _is_automatic(job):
         return set()
-    return {mirror.gateway_address for mirror in download.files[0].mirrors if mirror.allows_more_requests}
+    mirrors = download.files[0].mirrors
+    if not (is_slow or all(mirror.allows_more_requests or mirror.error for mirror in mirrors)):
+        return set()  # the first mirror to respond would get all connections, however slow it is
+    return {mirror.gateway_address for mirror in mirrors if mirror.allows_more_requests}
 
 
 def split_call(job: Aria2Job, addresses: set[str], total: int, relays: int) -> Call:

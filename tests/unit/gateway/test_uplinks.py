@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import Conflict
+from ariacluster_node.aria2.download_options import Aria2Job
+from ariacluster_node.aria2.gateway_jobs import addresses_to_split
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
@@ -236,3 +239,14 @@ async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: N
         (await download.answer(1, "", ByteRange(2 * START))).close()
         may_answer.set()
         (await slow).close()
+
+
+async def test_first_mirror_does_not_get_all_connections_for_relays(network: Network, tmp_path: Path) -> None:
+    async with scripted(lambda one: file(one, DATA)) as server:
+        links = (f"{server.url}/one", f"{server.url}/other")
+        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        download.uplinks.balancer.relays = LocalRelay(network)
+        job, status = Aria2Job(gid="1", urls=links, folder=tmp_path), Download(gid="1", status="active", total=SIZE)
+        for number, expected in enumerate([[], download.add_file(links, FileSpec())]):
+            with closing(await download.answer(number, "", ByteRange())):
+                assert addresses_to_split(job, status, download) == set(expected)
