@@ -86,7 +86,7 @@ class Reach(Enum):
         return self is Reach.ANY or not is_local(address)
 
 
-class Access(NamedTuple):
+class Egress(NamedTuple):
     """The proxy for a server, and the addresses that a connection may use."""
 
     proxy: Proxy | None
@@ -130,7 +130,7 @@ class Network:
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}
         self._loading_certificates = asyncio.Lock()
-        self._pools: dict[Access, aiohttp.ClientSession] = {}
+        self._pools: dict[Egress, aiohttp.ClientSession] = {}
         self._reused: list[socket.socket] = []
         self._lookups: dict[str, tuple[float, asyncio.Task[list[str]]]] = {}
         """When each lookup began (loop time), and its result."""
@@ -159,20 +159,20 @@ class Network:
 
     async def route(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Route:
         """Return the way to a server. Raises `GatewayError` if it has no address that the task may use."""
-        return await self._resolve(target, *self.access_for(target, options, local_servers))
+        return await self._resolve(target, *self.egress_for(target, options, local_servers))
 
-    def access_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Access:
+    def egress_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Egress:
         """Like `route`, but without a name lookup. Raises `GatewayError`."""
         usual = self.usual_reach
         if (proxy := self.proxy_for(target, options, local_servers)) is None:
             is_permitted = usual is not Reach.ANY and f"{target.host}:{target.port}" in local_servers
-            return Access(None, Reach.THIS_MACHINE if is_permitted else usual)
+            return Egress(None, Reach.THIS_MACHINE if is_permitted else usual)
         # Other names are for the proxy to look up.
         if is_own_name(target.host) or ip_of(target.host.rstrip(".")):
             _within(usual, target.host, ["127.0.0.1" if is_own_name(target.host) else target.host.rstrip(".")])
         if proxy.scheme not in _PROXY_SCHEMES or not proxy.host:
             raise proxy_error(proxy, NO_CONNECTION, "proxy.invalid")
-        return Access(proxy, Reach.ANY if proxy.of_node else usual)
+        return Egress(proxy, Reach.ANY if proxy.of_node else usual)
 
     async def _resolve(self, target: Url, proxy: Proxy | None, reach: Reach) -> Route:
         if proxy is None:
@@ -216,16 +216,16 @@ class Network:
                 self._tls[checks_name] = context
         return self._tls[checks_name]
 
-    async def pool(self, access: Access) -> aiohttp.ClientSession:
+    async def pool(self, egress: Egress) -> aiohttp.ClientSession:
         """Return a shared client, which checks the addresses of each new connection.
 
         It tunnels through the proxy, unless a request has the argument `proxy`.
         """
         if len(self._pools) > MAX_POOLS:
             await self._pools.pop(next(key for key in self._pools if key.proxy)).close()
-        client = self._pools.pop(access, None)
-        self._pools[access] = client or _create_client(_Connector(self, *access))
-        return self._pools[access]
+        client = self._pools.pop(egress, None)
+        self._pools[egress] = client or _create_client(_Connector(self, *egress))
+        return self._pools[egress]
 
     async def open_stream(
         self, route: Route, target: Url, connect_timeout: float, timeout: float, *, tunnels: bool = True

@@ -77,8 +77,8 @@ class Relays(Protocol):
 
 
 @dataclass(slots=True)
-class Share:
-    """What one uplink has brought for a download: `downloaded` bytes, over `parts` connections now."""
+class UplinkShare:
+    """The share of one uplink in a download: `downloaded` bytes, over `parts` connections now."""
 
     downloaded: int = 0
     parts: int = 0
@@ -128,7 +128,7 @@ class DownloadUplinks:
         self.has_connection_limit = False
         """The server must not get one more connection, even for the moment in which a part moves."""
         self.parts: list[Part] = []
-        self.shares: defaultdict[str, Share] = defaultdict(Share)
+        self.shares: defaultdict[str, UplinkShare] = defaultdict(UplinkShare)
         self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
         """By node and link."""
 
