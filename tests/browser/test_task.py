@@ -64,7 +64,7 @@ async def test_page_shows_the_share_of_each_node(
     task = await cluster.download("disk.iso")
     own, relay, *_ = cluster.state.members.values()
     nodes = [
-        LiveNode(id=own.id, name=own.name, uplink="default", downloaded=200_000_000, speed=125_000),
+        LiveNode(id=own.id, name=own.name, uplink="dsl", downloaded=200_000_000, speed=125_000),
         LiveNode(id=relay.id, name=relay.name, uplink=HOSTILE, downloaded=100_000_000, speed=0),
     ]
     fetch = AsyncMock(return_value=LiveResource(id=task.id, running=True, nodes=nodes))
@@ -73,7 +73,7 @@ async def test_page_shows_the_share_of_each_node(
         page = await watched.open(f"/tasks/{task.id}")
         shares = page.get_by_role("list", name="Share per node")
         await expect(shares.get_by_role("link")).to_have_text([own.name, relay.name])
-        await expect(shares.locator("small")).to_contain_text(["Main uplink", "Uplink <img"])
+        await expect(shares.locator("small")).to_contain_text(["Uplink dsl", "Uplink <img"])
         await expect(shares.locator(".ac-num")).to_have_text(["67%", "200 MB", "125 kB/s", "33%", "100 MB", "—"])
         assert await watched.violations() == []
         assert await page.evaluate("document.documentElement.scrollWidth") <= 390

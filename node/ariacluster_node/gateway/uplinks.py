@@ -255,13 +255,13 @@ class Part:
             self._waiting = None
 
     async def _open(self, node: str) -> Body:
-        uplinks, stop = self.uplinks, self._stop
+        uplinks = self.uplinks
         if node == DIRECT:
-            return await self.file.open(self.mirror, ByteRange(self.position, stop))
+            return await self.file.open(self.mirror, ByteRange(self.position, self._stop))
         record, version = uplinks.records[node, self.mirror.link], self.file.known_version(self.mirror)
         version = replace(version, head="") if record.has_worked else version
         assert uplinks.balancer.relays is not None
-        request = RelayRequest(self.mirror.link, version, self.position, stop, self.mirror.personal_targets)
+        request = RelayRequest(self.mirror.link, version, self.position, self._stop, self.mirror.personal_targets)
         body = await uplinks.balancer.relays.open(node, uplinks.task_id, request)
         record.has_worked = True
         return body

@@ -1,4 +1,7 @@
-"""Choose the nodes that relay ranges of another node's download over their own uplinks."""
+"""Choose the nodes that relay ranges of another node's download over their own uplinks.
+
+Nodes without the tag `uplink` take no part: the tag of a single node often marks a metered connection.
+"""
 
 from collections.abc import Iterable
 
@@ -8,13 +11,14 @@ from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Access, origins_of
-from ariacluster_node.state.traffic_usage import uplink_of
+from ariacluster_node.state.traffic_usage import DEFAULT_UPLINK, uplink_of
 from ariacluster_node.system.status_report import NodeView
 
 
 def uses_relays(state: ClusterState) -> bool:
     """Return whether the cluster has several uplinks that may help each other."""
-    return state.settings.relay and len({uplink_of(one) for one in state.members.values() if not one.witness}) > 1
+    uplinks = {uplink_of(one) for one in state.members.values() if not one.witness}
+    return state.settings.relay and len(uplinks - {DEFAULT_UPLINK}) > 1
 
 
 def idle_nodes(state: ClusterState, nodes: Iterable[NodeView]) -> list[Member]:
@@ -28,9 +32,11 @@ def idle_nodes(state: ClusterState, nodes: Iterable[NodeView]) -> list[Member]:
 
 def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
     """Return whether an idle node could run the task itself at this time (ms), and the task can have relays."""
-    origins = origins_of(task.spec)
+    origins, owner = origins_of(task.spec), state.members.get(task.assigned_to or "")
     return (
-        node.may_run(task.spec.node, task.spec.tags.items())
+        owner is not None
+        and DEFAULT_UPLINK not in (uplink_of(owner), uplink_of(node))
+        and node.may_run(task.spec.node, task.spec.tags.items())
         and state.access_of(node.id, origins, now) is Access.FREE
         and not any(hold_for(state, task, origin, now) for origin in origins)
         # Its parts have not fitted together before.

@@ -11,7 +11,15 @@ from .test_decisions import ANN, BOB, CAT, PLAIN, commit, state_with, view
 
 @pytest.mark.parametrize(
     ("uplinks", "busy", "relays"),
-    [("---", "a", ""), ("xxx", "a", ""), ("xyz", "a", "bc"), ("--z", "a", "c"), ("xyy", "a", "b"), ("xyy", "ab", "")],
+    [
+        ("---", "a", ""),
+        ("xxx", "a", ""),
+        ("xyz", "a", "bc"),
+        ("-yz", "a", ""),
+        ("x-z", "a", "c"),
+        ("xyy", "a", "b"),
+        ("xyy", "ab", ""),
+    ],
 )
 def test_relays_of_a_task_on_the_first_node(uplinks: str, busy: str, relays: str) -> None:
     state = state_with(PLAIN, PLAIN)
