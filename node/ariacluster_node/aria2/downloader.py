@@ -342,7 +342,7 @@ class Aria2Downloader:
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            if download.status == "active" and (running := self._running.get(download.gid)):
+            if download.status != "waiting" and (running := self._running.get(download.gid)):
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
