@@ -134,7 +134,7 @@ class Adapters:
     """See `HomeNetworks`."""
     network: Network = field(default_factory=lambda: Network(Resolver().addresses))
     balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
-    """Like `network`, that of the downloader."""
+    """The downloader must use the same `network` and `balancer`."""
 
 
 class Wiring:

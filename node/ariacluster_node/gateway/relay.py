@@ -43,7 +43,7 @@ async def open_range(session: Session, request: RelayRequest) -> Response:
 
 
 async def _open(session: Session, request: RelayRequest, wanted: ByteRange) -> Response:
-    """Unlike `RemoteFile`, settle no doubt: the download can do without a relay.
+    """Unlike `RemoteFile`, reject any doubtful response: the download can do without a relay.
 
     The request has no If-Range, because a server may then leave out the validators.
     """

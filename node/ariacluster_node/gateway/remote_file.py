@@ -122,7 +122,7 @@ class Mirror:
     """Where the link has led last, after `redirects` redirects; empty if it answers itself."""
     redirects: int = 0
     personal_targets: tuple[str, ...] = ()
-    """The addresses on that way that are personal; see `is_personal`."""
+    """The targets of these redirects that are personal; see `is_personal`."""
     latency_s: float = 0.0
     """The time that its first response has taken."""
     signs_ranges: bool = False

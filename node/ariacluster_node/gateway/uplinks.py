@@ -39,7 +39,7 @@ AVERAGE_S = 1.0
 """Time over which speeds are averaged."""
 
 MIN_MEASURED_S = 0.7 * AVERAGE_S
-"""The weight that an average has after a good second. Until then, a speed says more about TCP's slow start."""
+"""The weight that an average has after about one second. An earlier speed mostly shows TCP's slow start."""
 
 MIN_REMAINING_S = 0.5
 """A part that ends sooner gains nothing from a new connection."""
@@ -66,14 +66,14 @@ class Body(Protocol):
 
 
 class Relays(Protocol):
-    """The other nodes, as far as they can help this one."""
+    """Finds relays and requests ranges from them."""
 
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
         """Return the ids of the nodes that may relay for each task now, one per uplink. Tasks without any may be missing."""
 
     async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
         """Return the range, or its beginning. Raises `Conflict` if the server refuses that node or has another version for
-        it. This and the body raise other `AriaClusterError`s for problems that may pass."""
+        it. This and the body raise other `AriaClusterError`s for temporary problems."""
 
 
 @dataclass(slots=True)
@@ -112,7 +112,7 @@ class UplinkShare:
 
 @dataclass(slots=True)
 class _RelayRecord:
-    """How a relay has done with one link. `not_before` in loop time."""
+    """The backoff state of a relay for one link. `not_before` in loop time."""
 
     has_worked: bool = False
     not_before: float = 0.0

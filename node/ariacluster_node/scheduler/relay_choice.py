@@ -39,7 +39,7 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         and node.may_run(task.spec.node, task.spec.tags.items())
         and state.access_of(node.id, origins, now) is Access.FREE
         and not any(hold_for(state, task, origin, now) for origin in origins)
-        # Its parts have not fitted together before.
+        # Parallel ranges have made an earlier attempt fail.
         and not retry.connection_options(task)
         # aria2 would give up a connection because its relay is slow.
         and task.spec.options.get("lowest-speed-limit", "0") == "0"
