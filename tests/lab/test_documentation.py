@@ -42,7 +42,6 @@ REFERENCE_PAGES = [
 ]
 
 PLACEHOLDERS = {
-    " URL": " https://example.org/film.mp4",
     "btih:…": "btih:" + "a" * 40,
     "sha-256=…": f"sha-256={hashlib.sha256(CONTENT).hexdigest()}",
     "session=…": "session=1",
@@ -192,6 +191,8 @@ def look_up(table: dict[str, str], command: str) -> str | None:
 
 
 async def run_example(terminal: Terminal, command: str) -> str:
+    # Each example gets its own link. Whether a repeated link is a duplicate depends on the node that has downloaded it.
+    command = command.replace(" URL", f" https://example.org/{secrets.token_hex(4)}/film.mp4")
     for placeholder, value in PLACEHOLDERS.items():
         command = command.replace(placeholder, value)
     terminal.enter(command)

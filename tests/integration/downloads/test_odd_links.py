@@ -53,8 +53,13 @@ async def test_odd_link_stops_no_node(tmp_path: Path) -> None:
         await processes.until(
             lambda: all(saved(node) - before[node.name] for node in cluster.nodes), "both nodes have saved their tables"
         )
-        rows = [await node.get("/tasks?sort=name") for node in cluster.nodes]
-        assert rows[0] == rows[1]
+
+        async def tables_agree() -> bool:
+            # The odd task is being retried, so it may change between the two requests.
+            status, rows = await careless.get("/tasks?sort=name")
+            return (status, len(rows)) == (200, 21) and await careful.get("/tasks?sort=name") == (status, rows)
+
+        await processes.until(tables_agree, "both nodes list the same tasks")
         for node in cluster.nodes:
             await node.kill()
         for node in cluster.nodes:
