@@ -44,7 +44,7 @@ FILE_STATUSES = (200, 206, 304, 416)
 
 _REQUEST_HEADERS = ("Range", "If-Range", "If-None-Match")
 
-_RELAYED_HEADERS = {
+_FORWARDED_HEADERS = {
     "Accept-Ranges": re.compile("bytes"),
     "Content-Length": re.compile("[0-9]{1,19}"),
     "Content-Range": re.compile(r"bytes (\*|[0-9]{1,19}-[0-9]{1,19})/[0-9]{1,19}"),
@@ -69,12 +69,12 @@ def file_headers(name: str, *, inline: bool) -> dict[str, str]:
     }
 
 
-def relayed_request_headers(headers: Mapping[str, str]) -> dict[str, str]:
+def forwarded_request_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the headers of a request for a file that the next node needs, as printable ASCII."""
     return {name: re.sub("[^!-~]", " ", headers[name]).strip() for name in _REQUEST_HEADERS if name in headers}
 
 
-def relayed_file_headers(status: int, headers: Mapping[str, str], name: str = "", *, inline: bool) -> dict[str, str]:
+def forwarded_file_headers(status: int, headers: Mapping[str, str], name: str = "", *, inline: bool) -> dict[str, str]:
     """Return the headers for a file that another node sends. Without a `name`, use the one that it suggests.
 
     Raises `Unavailable` if the response is not a file, for example a redirect.
@@ -84,7 +84,7 @@ def relayed_file_headers(status: int, headers: Mapping[str, str], name: str = ""
     theirs = {key.title(): value for key, value in headers.items()}
     name = name or name_from_header(theirs.get("Content-Disposition", "")[:2048].encode(errors="replace"))
     kept = {
-        key: value for key, form in _RELAYED_HEADERS.items() if form.fullmatch(value := theirs.get(key.title(), ""))
+        key: value for key, form in _FORWARDED_HEADERS.items() if form.fullmatch(value := theirs.get(key.title(), ""))
     }
     return kept | file_headers(name or "download", inline=inline)
 

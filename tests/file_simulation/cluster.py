@@ -232,7 +232,7 @@ class _Peers(FakePeerClient):
 
     async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
         async def answer(node: Node) -> TaskFilesResource:
-            return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
+            return await node.task_files.list_files(node.task_actions.find(task_id), forwarded=True)
 
         return await self._request(api_address, answer)
 

@@ -11,7 +11,7 @@ from starlette.types import Receive, Scope, Send
 
 from ariacluster.client.transport import Stream
 from ariacluster.domain.errors import AriaClusterError, NotFound
-from ariacluster.protocol.browser_headers import full_task_id, relayed_file_headers, relayed_request_headers
+from ariacluster.protocol.browser_headers import forwarded_file_headers, forwarded_request_headers, full_task_id
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.store import Store
 
@@ -31,7 +31,7 @@ def add_routes(store: Store) -> None:
             return _error_response(error)
         if found["number"] is None:
             return FileResponse(store.client.open_archive(task, method=request.method), inline=False)
-        headers = relayed_request_headers(request.headers)
+        headers = forwarded_request_headers(request.headers)
         file = store.client.open_file(task, int(found["number"]), method=request.method, headers=headers)
         return FileResponse(file, inline=inline)
 
@@ -50,7 +50,7 @@ class FileResponse(Response):
             async with AsyncExitStack() as stack:
                 try:
                     file = await stack.enter_async_context(self._file)
-                    headers = relayed_file_headers(file.status, file.headers, inline=self._inline)
+                    headers = forwarded_file_headers(file.status, file.headers, inline=self._inline)
                 except AriaClusterError as error:
                     await _error_response(error)(scope, receive, send)
                     return

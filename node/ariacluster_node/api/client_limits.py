@@ -76,11 +76,11 @@ MAX_ALL_BODY_BYTES = 4 * MAX_CLIENT_BODY_BYTES
 SMALL_RESPONSE_BYTES = 128 * 1024
 """Smaller responses are not counted: the limit of connections is enough for them."""
 
-MAX_RELAYS = 160
+MAX_FORWARDED_REQUESTS = 160
 """Requests of one client that wait for another node. A web app needs them for all its users."""
 
-MAX_ALL_RELAYS = 256
-"""The other node counts all relays as one client. This leaves some of `MAX_CLIENT_CONNECTIONS` for heartbeats and copies."""
+MAX_ALL_FORWARDED_REQUESTS = 256
+"""The other node counts them all as one client. This leaves some of `MAX_CLIENT_CONNECTIONS` for heartbeats and copies."""
 
 MAX_CONCURRENT_BATCHES = 3
 """Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
@@ -90,7 +90,7 @@ MAX_THREADS = 1
 
 STREAMS = web.AppKey("streams", Quota)
 BODIES = web.AppKey("bodies", Quota)
-RELAYS = web.AppKey("relays", Quota)
+FORWARDED_REQUESTS = web.AppKey("forwarded_requests", Quota)
 BATCHES = web.AppKey("batches", ConcurrencyLimit)
 LISTINGS = web.AppKey("listings", ConcurrencyLimit)
 THREADS = web.AppKey("threads", ConcurrencyLimit)
@@ -173,7 +173,7 @@ def is_authorized(request: web.Request) -> bool:
 def add_to(app: web.Application) -> None:
     app[STREAMS] = Quota(MAX_STREAMS)
     app[BODIES] = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
-    app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
+    app[FORWARDED_REQUESTS] = Quota(MAX_FORWARDED_REQUESTS, MAX_ALL_FORWARDED_REQUESTS)
     app[LISTINGS] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
     app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
     app[THREADS] = ConcurrencyLimit(MAX_THREADS)
@@ -195,9 +195,9 @@ def stream_of(request: web.Request) -> AbstractContextManager[None]:
     return request.app[STREAMS].holding(request.remote, message("request.many_streams", n=MAX_STREAMS))
 
 
-def relay_of(request: web.Request) -> AbstractContextManager[None]:
+def forwarding(request: web.Request) -> AbstractContextManager[None]:
     """Count a request that may be passed on to another node while the block runs. Raises `Overloaded`."""
-    return request.app[RELAYS].holding(request.remote, "request.many_requests")
+    return request.app[FORWARDED_REQUESTS].holding(request.remote, "request.many_requests")
 
 
 def take_body(request: web.Request, length: int) -> None:

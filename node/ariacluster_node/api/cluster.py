@@ -59,7 +59,7 @@ async def invite(request: web.Request) -> web.Response:
 async def transfer(request: web.Request) -> web.Response:
     transfer_request = await parse_body(request, TransferRequest)
     services = await write_services(request)
-    await services.leadership.transfer(transfer_request.node, relayed=is_from_member(request))
+    await services.leadership.transfer(transfer_request.node, forwarded=is_from_member(request))
     return json_response(services.cluster_status.cluster())
 
 

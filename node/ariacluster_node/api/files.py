@@ -16,9 +16,9 @@ from ariacluster.protocol import host_check, requests, resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import (
     file_headers,
+    forwarded_file_headers,
+    forwarded_request_headers,
     full_task_id,
-    relayed_file_headers,
-    relayed_request_headers,
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api import client_limits
@@ -84,8 +84,8 @@ async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
     task = services.task_actions.find(request.match_info["id"])
-    with client_limits.relay_of(request):
-        return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
+    with client_limits.forwarding(request):
+        return read_response(services, await request.app[FILES].list_files(task, forwarded=is_from_member(request)))
 
 
 @routes.operation(
@@ -114,13 +114,13 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
         with closing(content.file):
             return await _send_file(request, content, inline=inline)
 
-    async def relay(node: str, is_last: bool) -> web.StreamResponse:
+    async def forward(node: str, is_last: bool) -> web.StreamResponse:
         name = request.app[FILES].name_at(task, node, index)
-        return await _relay(
+        return await _forward(
             request, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline, is_last=is_last
         )
 
-    return await _respond(request, task, send, relay)
+    return await _respond(request, task, send, forward)
 
 
 @routes.operation(
@@ -147,11 +147,11 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
         headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
         return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
 
-    async def relay(node: str, is_last: bool) -> web.StreamResponse:
+    async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
-        return await _relay(request, node, path, archive_name(task), inline=False, is_last=is_last)
+        return await _forward(request, node, path, archive_name(task), inline=False, is_last=is_last)
 
-    return await _respond(request, task, send, relay)
+    return await _respond(request, task, send, forward)
 
 
 @routes.operation(
@@ -232,34 +232,34 @@ async def _respond(
     request: web.Request,
     task: Task,
     send_own: Callable[[], Awaitable[web.StreamResponse]],
-    relay: Callable[[str, bool], Awaitable[web.StreamResponse]],
+    forward: Callable[[str, bool], Awaitable[web.StreamResponse]],
 ) -> web.StreamResponse:
-    """Respond from the first node that can read the files: with `send_own`, or with `relay` for another node."""
+    """Respond from the first node that can read the files: with `send_own`, or with `forward` for another node."""
     me = request.app[SERVICES].replica.node_id
-    nodes, errors = request.app[FILES].nodes_to_ask(task, relayed=is_from_member(request)), []
+    nodes, errors = request.app[FILES].nodes_to_ask(task, forwarded=is_from_member(request)), []
     for node in nodes:
         try:
-            return await (send_own() if node == me else relay(node, node == nodes[-1]))
+            return await (send_own() if node == me else forward(node, node == nodes[-1]))
         except (NotFound, Conflict, Unavailable) as error:
             errors.append(error)
     # While any copy is only out of reach, the file is not lost.
     raise max(errors, key=lambda error: isinstance(error, Unavailable))
 
 
-async def _relay(
+async def _forward(
     request: web.Request, node: str, path: str, name: str, *, inline: bool, is_last: bool
 ) -> web.StreamResponse:
     """Send the bytes of another node as the file `name`, or raise its error."""
     if "fresh" in request.query:
         path += f"{'&' if '?' in path else '?'}fresh={quote(request.query['fresh'])}"
-    headers = relayed_request_headers(request.headers)
-    with client_limits.relay_of(request):
+    headers = forwarded_request_headers(request.headers)
+    with client_limits.forwarding(request):
         async with request.app[FILES].request_file(
             node, request.method, path, headers, is_last=is_last
         ) as peer_response:
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await _read_error(peer_response)
-            headers = relayed_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
+            headers = forwarded_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
             return await _stream(
                 request, web.StreamResponse(status=peer_response.status, headers=headers), peer_response.blocks()
             )

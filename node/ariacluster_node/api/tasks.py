@@ -237,10 +237,10 @@ async def show(request: web.Request) -> web.Response:
 )
 async def live(request: web.Request) -> web.Response:
     """If another member forwards the request, skip the read barrier: that member has just passed it."""
-    relayed = is_from_member(request)
-    services = request.app[SERVICES] if relayed else await read_services(request)
-    with client_limits.relay_of(request):
-        return read_response(services, await services.live_details.fetch(request.match_info["id"], relayed=relayed))
+    forwarded = is_from_member(request)
+    services = request.app[SERVICES] if forwarded else await read_services(request)
+    with client_limits.forwarding(request):
+        return read_response(services, await services.live_details.fetch(request.match_info["id"], forwarded=forwarded))
 
 
 @routes.operation(

@@ -24,9 +24,9 @@ class LeadershipTransfer:
         self._node_actions = node_actions
         self._peer_client = peer_client
 
-    async def transfer(self, name_or_id: str, *, relayed: bool) -> None:
+    async def transfer(self, name_or_id: str, *, forwarded: bool) -> None:
         """Hand the leadership over to the voter `name_or_id`; empty: to any voter. Returns once this node sees a new
-        leader. `relayed`: another node has forwarded the request, so don't forward it again."""
+        leader. `forwarded`: the request comes from another node, so don't forward it again."""
         status = self._replica.status
         leader = self._local_node.leader()
         if status is None or leader is None:
@@ -40,7 +40,7 @@ class LeadershipTransfer:
             raise Conflict("raft.only_voter")
         if leader.id == self._replica.node_id:
             await self._replica.consensus.transfer(timeout=TRANSFER_TIMEOUT_S, to=target.id if target else None)
-        elif relayed:
+        elif forwarded:
             raise NoLeader("raft.not_leader")
         else:
             await self._peer_client.transfer_leadership(leader.api_address, target.id if target else "")

@@ -79,14 +79,14 @@ class TaskFiles:
         self._keeper = keeper
         self._peers = peers
 
-    async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
+    async def list_files(self, task: Task, *, forwarded: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
         if task.is_group:
             return await self._list_group(task)
         if task.is_dry_run or not _has_files(task):
             return TaskFilesResource(id=task.id, complete=task.is_dry_run)
         with suppress(Unavailable):
-            for node in self.nodes_to_ask(task, relayed=relayed):
+            for node in self.nodes_to_ask(task, forwarded=forwarded):
                 with suppress(Unavailable):
                     if node != self._replica.node_id:
                         return await self._peers.fetch_files(self._address_of(node), task.id)
@@ -99,7 +99,7 @@ class TaskFiles:
     async def published(self, task: Task) -> tuple[FileEntry, ...]:
         """Return all files of a downloaded task with their paths in its best copy. Raises `Unavailable`, `NotFound`."""
         members, me = self._replica.state.members, self._replica.node_id
-        nodes = self.nodes_to_ask(task, relayed=False)
+        nodes = self.nodes_to_ask(task, forwarded=False)
         node = next((one for one in nodes if members[one].folder == task.copies[0].folder), None)
         if node is None:
             raise NotReady("file_error.moved")
@@ -153,9 +153,9 @@ class TaskFiles:
         if files := self._replica.state.groups.get(group_id):
             await self._keeper.refresh_all(list(files.ids.values()))
 
-    def nodes_to_ask(self, task: Task, *, relayed: bool) -> list[str]:
+    def nodes_to_ask(self, task: Task, *, forwarded: bool) -> list[str]:
         """Return the ids of the online nodes that have the files: those with intact copies first, and of them this one.
-        A `relayed` request is not passed on again.
+        A `forwarded` request is not passed on again.
 
         `NotFound` if there are no files, `Unavailable` if all their nodes are offline, `Conflict` if none has a whole group.
         """
@@ -170,12 +170,14 @@ class TaskFiles:
         nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]
         if task.is_dry_run:
             raise NotFound("file_error.dry_run")
-        if relayed and me not in nodes:
+        if forwarded and me not in nodes:
             raise NotReady("file_error.moved")
         if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [
-            node for node in nodes if node == me or not (relayed or self._cluster_status.node(node).status == "offline")
+            node
+            for node in nodes
+            if node == me or not (forwarded or self._cluster_status.node(node).status == "offline")
         ]
         if not online:
             raise self._unreachable(nodes[0] if nodes else "")
@@ -391,7 +393,7 @@ class _RunningSource:
         self._task = task
 
     async def listing(self) -> Listing:
-        files = [] if self._task.result else (await self._files.list_files(self._task, relayed=True)).files
+        files = [] if self._task.result else (await self._files.list_files(self._task, forwarded=True)).files
         listed = (ListedFile(one.name, one.length, ((0, one.available),) if one.available else ()) for one in files)
         return Listing(files=tuple(listed) if len(files) == 1 and files[0].length else (), is_complete=False)
 

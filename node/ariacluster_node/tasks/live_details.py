@@ -32,21 +32,21 @@ class LiveDetails:
         self._peer_client = peer_client
         self._contents = contents
 
-    async def fetch(self, task_id: str, *, relayed: bool) -> LiveResource:
+    async def fetch(self, task_id: str, *, forwarded: bool) -> LiveResource:
         """Return the details of a running task, and the files of a torrent in any state. Raises `Unavailable` if another
-        node doesn't answer. `relayed`: another node has forwarded the request, and adds the files of a torrent itself."""
+        node doesn't answer. `forwarded`: the request comes from another node, which adds the files of a torrent itself."""
         task = self._task_actions.find(task_id)
-        live = await self.ask_aria2(task, relayed=relayed)
-        if relayed or task.torrent is None:
+        live = await self.ask_aria2(task, forwarded=forwarded)
+        if forwarded or task.torrent is None:
             return live
         if (contents := await self._contents.read(task)) is None:
             raise Unavailable("document.unavailable")
         return await finish_in_thread(_with_files, live, task, contents)
 
-    async def ask_aria2(self, task: Task, *, relayed: bool = False) -> LiveResource:
+    async def ask_aria2(self, task: Task, *, forwarded: bool = False) -> LiveResource:
         """Like `fetch`, but without the files of a torrent."""
         node = task.node if task.state is TaskState.DOWNLOADING or task.seeding is Seeding.ACTIVE else None
-        if node is None or (relayed and node != self._replica.node_id):
+        if node is None or (forwarded and node != self._replica.node_id):
             return LiveResource(id=task.id, running=False)
         if node != self._replica.node_id:
             member = self._replica.state.members.get(node)

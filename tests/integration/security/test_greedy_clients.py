@@ -126,7 +126,7 @@ async def test_reader_of_many_files_in_the_web_app_is_refused_alone(site: Site) 
     await until(is_served, "closed connections count no longer", timeout=30)
 
 
-async def test_reader_of_many_relayed_files_is_refused_alone(site: Site) -> None:
+async def test_reader_of_many_forwarded_files_is_refused_alone(site: Site) -> None:
     with Host("127.0.0.3") as greedy:
         statuses = await greedy.flood(400, site.other.port, f"/tasks/{site.task}/files/1", LAST_BYTE)
         assert 0 < statuses.count(206) < 200

@@ -60,11 +60,11 @@ class FakePeerClient:
         return (await self._call("is_private", api_address)).home_networks.private
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
-        return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, relayed=True)
+        return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, forwarded=True)
 
     async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
         node = await self._call("fetch_files", api_address)
-        return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
+        return await node.task_files.list_files(node.task_actions.find(task_id), forwarded=True)
 
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
@@ -72,7 +72,7 @@ class FakePeerClient:
         raise Unavailable("Files are read through real nodes only.")
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
-        await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, relayed=True)
+        await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, forwarded=True)
 
     async def confirm_access(self, api_address: str) -> None:
         await (await self._call("confirm_access", api_address)).services.lock.confirm()

@@ -103,7 +103,7 @@ async def test_completed_torrent_lists_all_files_as_published(site: FakeSite, rp
     assert len(await rpc.call("getFiles", C)) == len(NAMES)
     await site.commit(complete(dict.fromkeys(NAMES, 1), "Pack.1"))
     assert [file["path"] for file in await rpc.call("getFiles", C)] == [f"/downloads/Pack.1/{name}" for name in NAMES]
-    live = await site.nodes["n"].services.live_details.fetch(T, relayed=False)
+    live = await site.nodes["n"].services.live_details.fetch(T, forwarded=False)
     assert [file.path for file in live.files] == [f"Pack.1/{name}" for name in NAMES]
 
 

@@ -18,26 +18,26 @@ async def site() -> FakeSite:
 
 
 async def test_any_node_hands_over_leadership(site: FakeSite) -> None:
-    await site.nodes["o"].services.leadership.transfer("n", relayed=False)
+    await site.nodes["o"].services.leadership.transfer("n", forwarded=False)
     assert site.consensus.leader == N
     assert ("transfer_leadership", "m:8000") in site.peers.calls
-    await site.nodes["n"].services.leadership.transfer("", relayed=False)
+    await site.nodes["n"].services.leadership.transfer("", forwarded=False)
     assert site.consensus.leader != N
 
 
 async def test_invalid_leadership_transfers_are_refused(site: FakeSite) -> None:
     leadership = site.nodes["o"].services.leadership
     with pytest.raises(Conflict, match="already the leader"):
-        await leadership.transfer("m", relayed=False)
+        await leadership.transfer("m", forwarded=False)
     await site.commit(Register(Member(id="l" * 8, name="l", address="l", port=1, raft_address="l:2")))
     with pytest.raises(Conflict, match="doesn't vote"):
-        await leadership.transfer("l", relayed=False)
+        await leadership.transfer("l", forwarded=False)
     with pytest.raises(NoLeader):
-        await leadership.transfer("n", relayed=True)
+        await leadership.transfer("n", forwarded=True)
     site.consensus.depose()
     with pytest.raises(NoLeader):
-        await leadership.transfer("n", relayed=False)
+        await leadership.transfer("n", forwarded=False)
     alone = FakeSite()
     [node] = await alone.up("m")
     with pytest.raises(Conflict, match="no other voting node"):
-        await node.services.leadership.transfer("", relayed=False)
+        await node.services.leadership.transfer("", forwarded=False)

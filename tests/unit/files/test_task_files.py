@@ -33,7 +33,7 @@ async def complete(site: FakeSite, *paths: str) -> None:
 async def test_any_node_lists_files_of_another(site: FakeSite) -> None:
     await complete(site, "f", "g")
     for node in site.nodes.values():
-        listed = await node.task_files.list_files(node.task(A), relayed=False)
+        listed = await node.task_files.list_files(node.task(A), forwarded=False)
         assert (listed.node and listed.node.name, listed.online, listed.total_bytes) == ("n", True, 14)
         assert [(file.index, file.path, file.available) for file in listed.files] == [(1, "f", 7), (2, "g", 7)]
 
@@ -44,28 +44,28 @@ async def test_files_of_offline_node_name_it_and_when_it_was_seen(site: FakeSite
     site.report_from("m", "o")
     site.peers.unreachable.add("n:8000")
     node = site.nodes["m"]
-    listed = await node.task_files.list_files(node.task(A), relayed=False)
+    listed = await node.task_files.list_files(node.task(A), forwarded=False)
     assert (listed.node and listed.node.name, listed.online) == ("n", False)
     assert listed.last_seen is not None
     assert [(file.path, file.length, file.available) for file in listed.files] == [("f", 7, 0)]
     with pytest.raises(Unavailable, match=r"on n, which is offline, last seen \d{4}-"):
-        node.task_files.nodes_to_ask(node.task(A), relayed=False)
+        node.task_files.nodes_to_ask(node.task(A), forwarded=False)
 
 
-async def test_request_is_relayed_once(site: FakeSite) -> None:
+async def test_request_is_forwarded_once(site: FakeSite) -> None:
     await complete(site, "f")
     node = site.nodes["m"]
-    assert node.task_files.nodes_to_ask(node.task(A), relayed=False) == [N]
+    assert node.task_files.nodes_to_ask(node.task(A), forwarded=False) == [N]
     with pytest.raises(NotReady):
-        node.task_files.nodes_to_ask(node.task(A), relayed=True)
+        node.task_files.nodes_to_ask(node.task(A), forwarded=True)
 
 
 async def test_waiting_task_has_no_files(site: FakeSite) -> None:
     await site.commit(Submit("b" * 16, SPEC))
     node = site.nodes["n"]
-    assert (await node.task_files.list_files(node.task("b" * 16), relayed=False)).files == []
+    assert (await node.task_files.list_files(node.task("b" * 16), forwarded=False)).files == []
     with pytest.raises(NotFound, match="no files yet"):
-        node.task_files.nodes_to_ask(node.task("b" * 16), relayed=False)
+        node.task_files.nodes_to_ask(node.task("b" * 16), forwarded=False)
 
 
 async def test_unknown_file_number(site: FakeSite) -> None:

@@ -29,7 +29,7 @@ async def running(site: FakeSite) -> None:
 async def test_any_node_returns_live_details(site: FakeSite) -> None:
     await running(site)
     for name in "mno":
-        known = await site.nodes[name].services.live_details.fetch(A[:5], relayed=False)
+        known = await site.nodes[name].services.live_details.fetch(A[:5], forwarded=False)
         assert (known.id, known.running, [file.path for file in known.files]) == (A, True, ["f"])
         assert [server.uri for server in known.servers] == ["http://u:***@o/f"], "once, over however many connections"
     assert site.peers.calls.count(("fetch_live", "n:8000")) == 2, "the task's node forwards nothing"
@@ -37,17 +37,17 @@ async def test_any_node_returns_live_details(site: FakeSite) -> None:
 
 async def test_idle_task_has_no_details(site: FakeSite) -> None:
     live_details = site.nodes["m"].services.live_details
-    assert not (await live_details.fetch(A, relayed=False)).running
+    assert not (await live_details.fetch(A, forwarded=False)).running
     await site.commit(Assign(A, 1, N, ""), Start(A, 1))
-    assert not (await live_details.fetch(A, relayed=False)).running, "aria2 does not have it yet"
+    assert not (await live_details.fetch(A, forwarded=False)).running, "aria2 does not have it yet"
     with pytest.raises(TaskNotFound):
-        await live_details.fetch("f" * 16, relayed=False)
+        await live_details.fetch("f" * 16, forwarded=False)
 
 
 async def test_request_is_forwarded_once(site: FakeSite) -> None:
     await running(site)
-    assert not (await site.nodes["m"].services.live_details.fetch(A, relayed=True)).running
+    assert not (await site.nodes["m"].services.live_details.fetch(A, forwarded=True)).running
     assert ("fetch_live", "n:8000") not in site.peers.calls
     site.peers.unreachable.add("n:8000")
     with pytest.raises(Unavailable):
-        await site.nodes["m"].services.live_details.fetch(A, relayed=False)
+        await site.nodes["m"].services.live_details.fetch(A, forwarded=False)
