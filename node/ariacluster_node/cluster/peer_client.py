@@ -378,7 +378,7 @@ class HttpPeerClient:
         location = _decode(reply.body, Location, api_address)
         # A stranger can't read the connection, but could pass it on to a member on another network.
         if (ip_of(location.address), location.port) != (ip_of(reply.source), int(api_address.rpartition(":")[2])):
-            raise Unavailable("peer.forwarded", address=api_address)
+            raise Unavailable("peer.other_address", address=api_address)
         return location.private
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:

@@ -1,7 +1,9 @@
 """Texts of the web app and messages of the nodes: every language has them all, every one is used, none is hard-coded."""
 
 import ast
+import json
 import re
+from collections import Counter
 from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
@@ -44,6 +46,13 @@ def placeholders(text: str) -> set[str]:
 
 def test_german_is_available() -> None:
     assert {"de", "en"} <= TEXTS.keys()
+
+
+@pytest.mark.parametrize("code", TEXTS)
+def test_no_key_is_defined_twice(code: str) -> None:
+    """JSON parsers silently keep the last text."""
+    pairs = json.loads(Path(ariacluster.__path__[0], "lang", f"{code}.json").read_bytes(), object_pairs_hook=list)
+    assert [key for key, count in Counter(key for key, _ in pairs).items() if count > 1] == []
 
 
 @pytest.mark.parametrize("code", TEXTS)
