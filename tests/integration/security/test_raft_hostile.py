@@ -617,6 +617,7 @@ async def test_other_pysyncobj_version_is_refused(tmp_path: Path, monkeypatch: p
         listen.close()
 
 
+@pytest.mark.serial
 async def test_cluster_commits_during_a_flood_of_garbage(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         nodes = [Watched(tmp_path, "a")]
