@@ -214,6 +214,7 @@ class Publisher:
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
                 if permissions:
                     permissions.apply(source)
+                ctimes = _ctimes_in_tree(source, move, files)
                 has_replaced = bool(move.replaces) and self._overwrite(source, move)
                 while not has_replaced and not _move(source, self._root / moves[index].target, reserved=is_retry):
                     is_retry, taken = False, moves[index].target
@@ -225,7 +226,7 @@ class Publisher:
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
                 claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
                 for number in move.staged:
-                    files[number - 1] = self._placed(files[number - 1], claim)
+                    files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number))
         except (OSError, Unavailable) as error:
             with suppress(OSError, Unavailable):
                 if isinstance(error, OSError) and error.errno == errno.EXDEV:
@@ -273,11 +274,15 @@ class Publisher:
                 return True
         return False
 
-    def _placed(self, file: ManifestFile, claim: int) -> ManifestFile:
-        """Return the file with the fingerprint that its rename has just given it."""
+    def _placed(self, file: ManifestFile, claim: int, ctime_ns: int | None) -> ManifestFile:
+        """Return the file with the fingerprint that it has after its rename, unless somebody has already changed it.
+
+        `ctime_ns`: its change time, if the rename has kept that.
+        """
         with suppress(FileNotFoundError, NotADirectoryError):
             status = os.lstat(self._root / file.path)
-            if (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
+            has_its_ctime = ctime_ns is None or status.st_ctime_ns == ctime_ns
+            if has_its_ctime and (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
                 return replace(file, claim=claim, fingerprint=fingerprint_of(status), is_doubted=False)
         return file
 
@@ -413,6 +418,17 @@ class _Permissions(NamedTuple):
                     os.setxattr(path, name, self.acl)
                 mode = path.stat().st_mode
                 path.chmod(mode & 0o777 | self.setgid if stat.S_ISDIR(mode) else mode & 0o666)
+
+
+def _ctimes_in_tree(tree: Path, move: Move, files: Sequence[ManifestFile]) -> dict[int, int]:
+    """Return the change times (ns) of the files in a folder that is about to appear, by number. Empty for a single file.
+
+    Renaming the folder keeps them, so they reveal an edit that comes before the last file has got its fingerprint.
+    """
+    if not move.tree:
+        return {}
+    paths = {number: files[number - 1].path.removeprefix(f"{move.target}/") for number in move.staged}
+    return {number: os.lstat(tree / path).st_ctime_ns for number, path in paths.items()}
 
 
 def _move(source: Path, target: Path, *, reserved: bool) -> bool:

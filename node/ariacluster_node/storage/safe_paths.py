@@ -1,15 +1,17 @@
 """File operations that no path or symlink can lead out of the download folder, and atomic, synced writes."""
 
 import errno
+import fcntl
 import os
 import resource
+import signal
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
-from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, split_path
 
 _OWNER = "user.ariacluster"
@@ -117,6 +119,26 @@ def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
 def fingerprint_of(status: os.stat_result) -> str:
     """Return what changes with every write to a file, and with some other things: `chmod`, a hard link, a remount."""
     return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}:{status.st_ino}"
+
+
+@contextmanager
+def without_writers(root: Path, path: str) -> Iterator[bool]:
+    """Make programs that open the file `path` below `root` for writing wait until the block ends (a lease, see fcntl(2)).
+
+    Yield False if that is not possible: the file is missing or already open for writing, or its disk has no leases.
+    """
+    descriptor, has_lease = None, False
+    with suppress(OSError, NotFound, InvalidInput, AttributeError):  # Only Linux has leases.
+        descriptor = open_regular(root, path)
+        # The kernel reports a waiting program with SIGIO, which would end the node. SIGURG is ignored.
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        has_lease = True
+    try:
+        yield has_lease
+    finally:
+        if descriptor is not None:
+            os.close(descriptor)
 
 
 def set_owner(path: Path, manifest_id: str) -> None:

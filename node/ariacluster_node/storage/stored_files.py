@@ -51,6 +51,7 @@ from ariacluster_node.storage.safe_paths import (
     open_regular,
     remove,
     sync_path,
+    without_writers,
 )
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, set_time, whole_file
 
@@ -412,24 +413,35 @@ class StoredFiles:
 
     @contextmanager
     def unlinking(self, manifest_id: str) -> Iterator[Callable[[str], None]]:
-        """Yield an `unlink` for staged files. Removing a hard link to a published file changes its ctime, so this renews
-        that file's fingerprint. It does so at once, because a renewal hides any edit since the last look. Blocking."""
+        """Yield an `unlink` for staged files, which may be hard links to the published files of this manifest. Blocking."""
 
         def unlink(path: str) -> None:
-            before = os.lstat(path)
-            os.unlink(path)
-            if linked := by_fingerprint.get(fingerprint_of(before)):
-                number, entry = linked
-                with suppress(OSError):
-                    after = os.lstat(self._root / entry.path)
-                    if os.path.samestat(before, after) and is_unchanged(after, entry.size, entry.modified):
-                        self._manifests.note(manifest_id, number, entry, fingerprint=fingerprint_of(after))
+            if linked := by_fingerprint.get(fingerprint_of(os.lstat(path))):
+                self._remove_hard_link(path, manifest_id, *linked)
+            else:
+                os.unlink(path)
 
         with self._manifests.current():  # no other check may see the new fingerprints before they are noted
             by_fingerprint = {one.fingerprint: (n, one) for n, one in self._manifests.files_of(manifest_id).items()}
             yield unlink
             with suppress(OSError):  # other nodes of this folder may need them, too
                 self._manifests.save_digests(manifest_id)
+
+    def _remove_hard_link(self, link: str, manifest_id: str, number: int, entry: ManifestFile) -> None:
+        """Remove a hard link to a published file. That changes the file's ctime, so renew its fingerprint.
+
+        An edit that keeps size and time changes only the ctime, too, and the renewal would hide it. So the fingerprint is
+        renewed only if nobody could write meanwhile. Otherwise the next check reads the file.
+        """
+        with without_writers(self._root, entry.path) as is_protected:
+            before = os.lstat(link)
+            os.unlink(link)
+            if not is_protected or fingerprint_of(before) != entry.fingerprint:
+                return
+            with suppress(OSError):
+                after = os.lstat(self._root / entry.path)
+                if os.path.samestat(before, after) and is_unchanged(after, entry.size, entry.modified):
+                    self._manifests.note(manifest_id, number, entry, fingerprint=fingerprint_of(after))
 
     # -- delete ---------------------------------------------------------------------------------------------------
 

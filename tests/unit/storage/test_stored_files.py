@@ -5,6 +5,7 @@ import hashlib
 import io
 import os
 import random
+import threading
 import time
 import zipfile
 from collections.abc import Callable
@@ -19,6 +20,7 @@ from ariacluster_node.storage import stored_files
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.stored_files import Proof
+from tests.support.single_calls import discard
 
 from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, refuse, write
 
@@ -26,6 +28,9 @@ LARGE = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
 """Too large to be hashed while it is published."""
 
 DIGESTS = b"".join(hashlib.sha256(LARGE[at : at + BLOCK_BYTES]).digest() for at in range(0, len(LARGE), BLOCK_BYTES))
+
+EDIT_S = 0.2
+"""Time in which an edit ends, unless it has to wait."""
 
 
 def proof_of(*contents: bytes, seconds: float = 60) -> Proof:
@@ -291,3 +296,69 @@ async def test_file_edited_while_its_staging_folder_is_removed_stays(
     await folders.files.check(receipt.result.manifest)
     assert await folders.files.delete(receipt.result.manifest) == ["edited"]
     assert not (root / "intact").exists()
+
+
+@pytest.mark.parametrize("step", ["before", "after"])
+async def test_seeded_file_edited_while_its_hard_link_is_removed_stays(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """Both change only the ctime. The edit has a thread of its own, because the node may make it wait."""
+    data = await folders.open(A, discard_existing=True)
+    write(data, {"edited": LARGE, "intact": LARGE})
+    [receipt] = await folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
+    assert isinstance(receipt, Receipt)
+    editor = threading.Thread(target=edit, args=(root / "edited", b"x"))
+    unlink = os.unlink
+
+    def give_editor_a_turn(path: str, now: str) -> None:
+        if Path(path) == data / "edited" and now == step:
+            editor.start()
+            editor.join(EDIT_S)
+
+    def unlink_beside_edit(path: str) -> None:
+        give_editor_a_turn(path, "before")
+        unlink(path)
+        give_editor_a_turn(path, "after")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", unlink_beside_edit)
+        await discard(folders, A)
+    editor.join()
+    await folders.files.check(receipt.result.manifest)
+    assert await folders.files.delete(receipt.result.manifest) == ["edited"]
+    assert not (root / "intact").exists()
+
+
+async def test_seeded_file_that_is_open_for_writing_is_checked_by_its_digests(
+    folders: LocalDownloadStorage, root: Path
+) -> None:
+    """Its writer can't be made to wait when seeding ends."""
+    write(await folders.open(A, discard_existing=True), {"film": LARGE})
+    [receipt] = await folders.publish_all([PublishRequest(A, 1, "", seeding=True)])
+    assert isinstance(receipt, Receipt)
+    manifest = receipt.result.manifest
+    await folders.files.hash(manifest)
+    write(root, {"clock": b""})
+    edit(root / "clock")  # waits until a change gives a new ctime
+    with (root / "film").open("r+b"):
+        await discard(folders, A)
+    assert (await folders.files.look(manifest)).unsure == [1]
+    assert await faults(folders, manifest) == {}
+    assert await folders.files.delete(manifest) == []
+
+
+async def test_file_edited_as_soon_as_its_folder_appears_stays(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replace = os.replace
+
+    def replace_and_edit(source: Path, target: Path) -> None:
+        replace(source, target)
+        if target == root / "album":
+            edit(root / "album/edited", b"x")
+
+    monkeypatch.setattr(os, "replace", replace_and_edit)
+    manifest = await download(folders, {"album/edited": LARGE, "album/intact": LARGE})
+    await folders.files.check(manifest)
+    assert await folders.files.delete(manifest) == ["album/edited"]
+    assert not (root / "album/intact").exists()
