@@ -3,13 +3,10 @@
 import asyncio
 import contextlib
 import errno
-import fcntl
 import os
 import random
 import socket
-import tempfile
 from dataclasses import dataclass
-from pathlib import Path
 
 # Below the ephemeral ranges of Linux (32768 up) and IANA (49152 up): no outgoing connection can take one meanwhile.
 _FIRST = 20_000
@@ -64,7 +61,7 @@ async def listens(port: int, address: str = "127.0.0.1") -> bool:
 
 
 def _claimed() -> _Claim:
-    """Claim a port range with a file lock that lasts until the process exits. A forked process claims its own."""
+    """Claim a port range with a lock that lasts until the process exits. A forked process claims its own."""
     global _claim
     if _claim is None or _claim.pid != os.getpid():
         _claim = _Claim(os.getpid(), _lock_a_stripe())
@@ -72,15 +69,11 @@ def _claimed() -> _Claim:
 
 
 def _lock_a_stripe() -> int:
-    folder = Path(tempfile.gettempdir(), f"ariacluster-test-ports-{os.getuid()}")
-    folder.mkdir(exist_ok=True)
+    """The lock is an abstract Unix socket (unix(7)). Like the ports, it is the same for every user and every `TMPDIR`."""
     for stripe in random.sample(range(_STRIPES), _STRIPES):
-        held = os.open(folder / f"{stripe}.lock", os.O_RDWR | os.O_CREAT, 0o600)
-        try:
-            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(held)
-        else:
+        with socket.socket(socket.AF_UNIX) as lock, contextlib.suppress(OSError):
+            lock.bind(f"\0ariacluster-test-ports-{stripe}")
+            lock.detach()
             return _FIRST + stripe * _STRIPE
     raise RuntimeError(f"{_STRIPES} test runs hold all port stripes: wait until one of them ends")
 

@@ -3,11 +3,9 @@
 import asyncio
 import itertools
 import os
-import random
-import socket
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -15,15 +13,13 @@ from typing import Any
 
 import msgspec
 
+from tests.support import ports
 from tests.support.fakes.site import identity_of
 from tests.support.raft.certificates import certificates_of
 
 from .pipe import Answer, Question
 
 ROOT = Path(__file__).parents[3]
-
-PORTS = range(20_000, 30_000)
-"""Below the ephemeral range, so that a killed node's port stays free."""
 
 SETTLE_S = 30.0
 PAUSE_S = 0.02
@@ -145,7 +141,6 @@ class Cluster:
         self.voters: list[str] = []
         self._folder = folder
         self._compact_entries = compact_entries
-        self._ports = _free_ports()
 
     async def add_learner(self, *, watched: bool) -> Node:
         """Add and open a non-voting node."""
@@ -228,7 +223,7 @@ class Cluster:
 
     def _make(self, *, vote: bool) -> Node:
         name = NAMES[len(self.nodes)]
-        node = self.nodes[name] = Node(self.system, name, next(self._ports), self._folder / name)
+        node = self.nodes[name] = Node(self.system, name, ports.free_port(), self._folder / name)
         if vote:
             self.voters.append(name)
         return node
@@ -253,14 +248,3 @@ async def _until(holds: Callable[[], Awaitable[bool]], what: str) -> None:
         if time.monotonic() > deadline:
             raise NodeError(f"not within {SETTLE_S:.0f} s: {what}")
         await asyncio.sleep(PAUSE_S)
-
-
-def _free_ports() -> Iterator[int]:
-    for port in range(random.choice(PORTS[:-1000]), PORTS.stop):
-        with socket.socket() as sock:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                sock.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        yield port

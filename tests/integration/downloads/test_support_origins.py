@@ -85,6 +85,15 @@ def test_port_block_skips_a_used_port(address: str) -> None:
     assert first not in (before + 1, before + 2)
 
 
+def test_run_with_another_temporary_folder_cannot_take_our_ports(tmp_path: Path) -> None:
+    """Otherwise a test asks the server of another test, and gets, for example, a 500 from `/readyz`."""
+    our_stripe = (ports.free_port() - ports._FIRST) // ports._STRIPE
+    ask = f"from tests.support import ports; ports.random.sample = lambda *_: [{our_stripe}]; ports.free_port()"
+    env = os.environ | {"TMPDIR": str(tmp_path)}
+    other = subprocess.run([sys.executable, "-c", ask], cwd=_CHECKOUT, env=env, capture_output=True, text=True)
+    assert "hold all port stripes" in other.stderr
+
+
 def test_two_runs_have_no_port_in_common() -> None:
     ask = "from tests.support.ports import free_port; print(*(free_port() for _ in range(100)))"
     other = subprocess.run([sys.executable, "-c", ask], cwd=_CHECKOUT, capture_output=True, text=True, check=True)
