@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 from hypothesis import Phase, settings
 
@@ -25,15 +26,23 @@ if "tests" not in sys.modules:
     pytest.register_assert_rewrite("tests.support")  # so that the assertions of helpers show their values, too
 
 from tests.support import locked
+from tests.support.fakes.site import delete_nodes
+
+pytest_plugins = ["tests.support.costs"]
 
 settings.register_profile(
     "tests", deadline=None, phases=(Phase.explicit, Phase.reuse, Phase.generate, Phase.target, Phase.shrink)
 )
 settings.load_profile("tests")
 
-SLOW_FOLDERS = {Path(__file__).parent / "tests" / name for name in ("browser", "integration", "lab")}
+MEDIUM_FOLDERS = {Path(__file__).parent / "tests" / name for name in ("browser", "integration", "lab")}
 AGAINST_WHEEL = os.environ.get("TEST_WHEEL") == "1"
 MAX_SUMMARY_CHARS = 1000
+
+MAX_NEW_DESCRIPTORS = 20
+"""A module may leave this many more open than it has found. Shared servers and fixtures need some."""
+
+os.environ.setdefault("TEST_FORK", "1")  # see tests/support/fork_server.py
 
 
 def pytest_sessionstart() -> None:
@@ -47,10 +56,10 @@ def pytest_sessionstart() -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by these marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests in `SLOW_FOLDERS` as slow, except for the smoke tests. Skip those that can't run in this mode."""
+    """Mark the tests in `MEDIUM_FOLDERS` as medium, except for the smoke tests. Skip those that can't run in this mode."""
     for item in items:
-        if not SLOW_FOLDERS.isdisjoint(item.path.parents) and not item.get_closest_marker("smoke"):
-            item.add_marker(pytest.mark.slow)
+        if not MEDIUM_FOLDERS.isdisjoint(item.path.parents) and not item.get_closest_marker("smoke"):
+            item.add_marker(pytest.mark.medium)
         if locked.ENABLED and item.get_closest_marker("own_access"):
             item.add_marker(pytest.mark.skip(reason="needs an open cluster, or locks it by itself"))
         if AGAINST_WHEEL and item.get_closest_marker("needs_sources"):
@@ -91,3 +100,13 @@ def _short_garbage_collections() -> None:
     an election."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_leaked_descriptors() -> Iterator[None]:
+    """Fail a module that leaves descriptors open. A user may have only 1,024, and `select` can't handle more."""
+    before = psutil.Process().num_fds()
+    yield
+    delete_nodes()
+    leaked = psutil.Process().num_fds() - before
+    assert leaked <= MAX_NEW_DESCRIPTORS, f"This module has left {leaked} file descriptors open."

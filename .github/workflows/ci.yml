@@ -15,9 +15,9 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60 # the tests take half an hour on two cores
+    timeout-minutes: 40 # the run takes at most 25 minutes on two cores
     container:
-      # `scripts/test --all` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
+      # `scripts/test --ci` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
       image: python:3.11-bookworm
       # The lab creates network namespaces and mounts. Tests kill nodes, and an init process must reap their children.
       options: --privileged --init

@@ -15,7 +15,7 @@ from playwright.async_api import expect
 from tests.support.browser import PHONE, chromium, visiting
 from tests.support.documentation.commands import ROOT
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 @pytest.fixture

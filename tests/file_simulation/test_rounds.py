@@ -2,17 +2,17 @@
 
 import pytest
 
+from tests.support.seeds import seeds
+
 from .mutations import MUTATIONS
 from .rounds import Round
 from .timeline import Broken
-
-SEEDS = range(1, 26)
 
 MUTATED_ROUNDS = 100
 """The recorded seed is the first. A change to the node shifts what happens in it, so the next ones may be needed."""
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS[1:])])
+@pytest.mark.parametrize("seed", seeds(25))
 def test_round_keeps_all_promises(seed: int) -> None:
     Round(seed).play()
 

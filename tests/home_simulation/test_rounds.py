@@ -5,17 +5,16 @@ import re
 import pytest
 
 from tests.file_simulation.timeline import Broken
+from tests.support.seeds import seeds
 
 from .mutations import MUTATIONS
 from .rounds import Round
-
-SEEDS = range(1, 21)
 
 MUTATED_SEEDS = range(1, 31)
 """About every second seed notices the least obvious mutation, and the test ends with the first one."""
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS[1:])])
+@pytest.mark.parametrize("seed", seeds(20))
 def test_round_keeps_all_promises(seed: int) -> None:
     Round(seed).play()
 

@@ -12,7 +12,6 @@ import os
 import selectors
 import signal
 import socket
-import subprocess
 import sys
 import traceback
 from collections import defaultdict
@@ -23,7 +22,7 @@ from typing import Any
 
 from . import control, kernel
 from .control import LabError
-from .machine import Machine
+from .machine import Child, Machine
 from .switch import Switch
 
 Files = list[int]
@@ -42,7 +41,7 @@ class Holder:
         self._leashed = leashed
         self._selector = selectors.DefaultSelector()
         self._waiting: defaultdict[int, list[socket.socket]] = defaultdict(list)  # clients waiting for a pid to exit
-        self._children: dict[int, subprocess.Popen[bytes]] = {}
+        self._children: dict[int, Child] = {}
         self._owner: dict[socket.socket, int] = {}  # the process to kill if the client disconnects
         self._actions: dict[str, Callable[..., Any]] = {
             "hosts": self.hosts,

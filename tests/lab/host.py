@@ -17,8 +17,8 @@ from ariacluster.protocol.routes import DEFAULT_PORT
 from tests.support.servers.origin import Origin
 
 from .control import LabError
+from .machine import NODE_MODULE
 
-NODE_MODULE = "ariacluster_node.main"
 LIVEZ = "/livez"
 _REQUEST_TIMEOUT_S = 15
 _GRACE_S = 10.0  # between SIGTERM and SIGKILL

@@ -10,16 +10,22 @@ import signal
 import socket
 import subprocess
 import sys
+import traceback
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
+
+from tests.support import fork_server
 
 from . import kernel, switch
 from .control import LabError
 
 ROOT = Path(__file__).parents[2]
 """The checkout whose node runs on the hosts."""
+
+NODE_MODULE = "ariacluster_node.main"
 
 SUBNET = "10.77.0"
 ULA = "fd77:77:77:77"
@@ -29,6 +35,17 @@ MARK = "LC_LAB_OF_HOST"
 _OWN = Path("/proc/self/ns")
 _STAYING = {"net": kernel.NEWNET, "uts": kernel.NEWUTS}
 _POWERED = {"ipc": kernel.NEWIPC, "mnt": kernel.NEWNS}
+
+
+@dataclass
+class ForkedNode:
+    """A node that is a fork of the holder, with the fields of `subprocess.Popen` that the holder uses."""
+
+    pid: int
+    returncode: int | None = None
+
+
+Child = subprocess.Popen[bytes] | ForkedNode
 
 
 class Machine:
@@ -44,7 +61,7 @@ class Machine:
         self.address = f"{SUBNET}.{number}" if ipv4 else None
         self.ula = f"{ULA}::{number:x}" if ula else None
         self.paused = False
-        self.node: subprocess.Popen[bytes] | None = None
+        self.node: Child | None = None
         self._init = 0
         self._spaces: dict[str, int] = {}
         files.mkdir(parents=True, exist_ok=True)
@@ -136,7 +153,7 @@ class Machine:
                     stdin=stdin,
                     stdout=stdout,
                     stderr=stderr,
-                    env={**environment, MARK: f"{self.files.parent.parent}:{self.name}"},
+                    env=self._marked(environment),
                     start_new_session=True,
                     preexec_fn=self._enter,
                 )
@@ -147,14 +164,15 @@ class Machine:
         """Start this checkout's node with the host's folders. Raise LabError if it is already running."""
         if self.running:
             raise LabError(f"the node of {self.name} runs already")
-        program = [sys.executable, "-m", module]
         folders = ["--data", str(self.data), "--dir", str(self.files / "downloads")]
+        arguments = [*folders, "--no-ui", *flags]
+        environment = {**self.environment(), **environment}
         with open(os.devnull, "rb") as nothing, self.log.open("ab") as log:
-            self.node = self.spawn(
-                [*program, *folders, "--no-ui", *flags],
-                [nothing.fileno(), log.fileno(), log.fileno()],
-                {**self.environment(), **environment},
-            )
+            if module == NODE_MODULE and fork_server.is_enabled():
+                self.node = self._fork_node(arguments, log.fileno(), environment)
+            else:
+                command = [sys.executable, "-m", module, *arguments]
+                self.node = self.spawn(command, [nothing.fileno(), log.fileno(), log.fileno()], environment)
 
     def environment(self) -> dict[str, str]:
         """Return our environment without node settings, with the host's home folder and the checkout first on the path."""
@@ -210,6 +228,38 @@ class Machine:
             raise LabError(f"the node of {self.name} runs: stop it first")
         if self.data.exists():
             shutil.rmtree(self.data)
+
+    def _marked(self, environment: Mapping[str, str]) -> dict[str, str]:
+        return {**environment, MARK: f"{self.files.parent.parent}:{self.name}"}
+
+    def _fork_node(self, arguments: Sequence[str], output: int, environment: Mapping[str, str]) -> ForkedNode:
+        """Start the node as a fork of the holder, so that a lab imports the code only once."""
+        self.power_on()
+        fork_server.preload(NODE_MODULE)
+        request = fork_server.Request([NODE_MODULE, *arguments], self._marked(environment), str(self.files))
+        with kernel.inside(self._spaces["pid"], kernel.NEWPID):
+            pid = os.fork()
+            if pid == 0:
+                self._be_node(request, output)
+        return ForkedNode(pid)
+
+    def _be_node(self, request: fork_server.Request, output: int) -> NoReturn:
+        code = 1
+        try:
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            self._enter()
+            fork_server.become(request, output)
+            fork_server.close_inherited_files()
+            sys.modules[NODE_MODULE].main()
+            code = 0
+        except SystemExit as ended:
+            code = int(ended.code or 0)
+        except BaseException:
+            traceback.print_exc()
+        finally:  # The forked holder must never continue.
+            sys.stdout.flush()
+            os._exit(code)
 
     def _take(self, *addresses: str | None) -> None:
         for address in filter(None, addresses):

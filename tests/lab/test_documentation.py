@@ -222,6 +222,7 @@ async def _run(terminal: Terminal, command: str) -> str:
     return dialog + await terminal.ends(0)
 
 
+@pytest.mark.slow
 async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home) -> None:
     download, run_tests, *commands = commands_of("README.md")
     assert run_tests == "scripts/test"
@@ -256,6 +257,7 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         await node.interrupt()
 
 
+@pytest.mark.slow
 async def test_getting_started(home: Home) -> None:
     """The lab has no systemd, so `up` stands in for the service that `test_service.py` installs."""
     page = "docs/getting-started.md"
@@ -274,6 +276,7 @@ async def test_getting_started(home: Home) -> None:
         assert (folder / "holiday.mkv").read_bytes() == CONTENT
 
 
+@pytest.mark.slow
 async def test_tutorial(home: Home) -> None:
     start, *commands = commands_of("docs/tutorial.md")
     cluster, terminal = await home.terminal(home.nas), await home.terminal(home.nas)
@@ -290,6 +293,7 @@ async def test_tutorial(home: Home) -> None:
     assert missing_lines(outputs_of("docs/tutorial.md")[start], await cluster.interrupt()) == [], cluster.output
 
 
+@pytest.mark.slow
 async def test_examples_of_the_reference(home: Home) -> None:
     await home.start_node(home.nas)
     node, terminal, elsewhere = [await home.terminal(host) for host in (home.workstation, home.workstation, home.pi)]
@@ -321,6 +325,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
         await run_example(shell, command, with_output.get(command, ""))
 
 
+@pytest.mark.slow
 async def test_security_guide(home: Home) -> None:
     await home.start_node(home.nas)
     terminal, elsewhere = await home.terminal(home.nas), await home.terminal(home.pi)

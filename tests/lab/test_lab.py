@@ -408,6 +408,7 @@ async def test_nothing_is_left_when_the_test_is_killed(tmp_path: Path) -> None:
     traces.check_gone(made)
 
 
+@pytest.mark.slow
 async def test_cli_lab_runs_until_down(tmp_path: Path) -> None:
     """Each command runs as a separate process."""
     folder = tmp_path / "lab"

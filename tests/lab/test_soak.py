@@ -8,7 +8,7 @@ from tests.soak.rounds import soak
 
 from . import available
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600), available.needed]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(600), available.needed]
 
 
 async def test_disks_are_right_after_random_faults(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ def through_a_snapshot(state: ClusterState) -> ClusterState:
     return log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 @given(histories)
 @settings(max_examples=400)
 def test_every_step_keeps_the_invariants(history: list[Step]) -> None:

@@ -10,8 +10,9 @@ from typing import Any
 import aiohttp
 
 from ariacluster.protocol.routes import IDEMPOTENCY_KEY
-from tests.lab.host import NODE_MODULE, Host
+from tests.lab.host import Host
 from tests.lab.lab import Lab
+from tests.lab.machine import NODE_MODULE
 from tests.support import locked
 
 POLL_S = 0.3

@@ -23,6 +23,8 @@ from tests.support import locked, ports, processes
 if TYPE_CHECKING:
     from ariacluster_node.cluster.node_liveness import NodeStatuses
 
+WEB_APP = Path(sys.executable).with_name("ariacluster-ui")
+
 
 class Show(NamedTuple):
     """URLs of the web app and of its node, and their processes."""
@@ -58,10 +60,11 @@ async def webapp(work: Path, *nodes: str, port: int = 0) -> AsyncIterator[tuple[
     token = locked.token_for(urlsplit(nodes[0]).port) if locked.ENABLED else ""
     locked.tokens[port] = lambda: token
     app = await processes.start(
-        [sys.executable, "-m", "tests.support.demo", "--app", *nodes, "--port", str(port), "--storage", str(work)],
+        [WEB_APP, *(f"--url={node}" for node in nodes), "--host=127.0.0.1", f"--port={port}", f"--storage={work}"],
         work,
         name="app",
         env={"ARIACLUSTER_TOKEN": token} if token else None,
+        preload=processes.Preload(("ariacluster_ui.main", "ariacluster_ui.app")),
     )
     try:
 
@@ -76,12 +79,6 @@ async def webapp(work: Path, *nodes: str, port: int = 0) -> AsyncIterator[tuple[
         yield url, app
     finally:
         await app.stop()
-
-
-def _app(urls: tuple[str, ...], port: int, storage: Path) -> None:
-    from ariacluster_ui import main
-
-    main.run(main.Options(urls=urls, host="127.0.0.1", port=port, storage=storage))
 
 
 def _invent_past_speeds(node_status: "NodeStatuses") -> None:
@@ -137,10 +134,5 @@ if __name__ == "__main__":
     parser.add_argument("--lost", type=int, default=1)
     parser.add_argument("--port", type=int, default=18080)
     parser.add_argument("--cluster", action="store_true")
-    parser.add_argument("--app", nargs="*", default=[])
-    parser.add_argument("--storage", default="")
     options = parser.parse_args()
-    if options.app:
-        _app(tuple(options.app), options.port, Path(options.storage))
-    else:
-        asyncio.run((_cluster if options.cluster else _both)(options.nodes, options.tasks, options.lost, options.port))
+    asyncio.run((_cluster if options.cluster else _both)(options.nodes, options.tasks, options.lost, options.port))

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import itertools
 import secrets
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -17,6 +18,12 @@ from tests.support import locked, ports, processes
 
 PROGRAM = Path(sys.executable).with_name("ariacluster-node")
 SECOND = 1.0
+
+UNFORKED = ("env", str(PROGRAM))
+"""The program for tests of a node's start, signals or command line. Plain `PROGRAM` is forked, see `fork_server`."""
+
+_PRELOADS = itertools.cycle(processes.Preload(("ariacluster_node.main",), server) for server in range(3))
+"""Three nodes get three hash seeds, as real ones would. So a result that depends on the order of a set still shows."""
 
 
 class Node:
@@ -35,6 +42,7 @@ class Node:
         """Whether it may download from this machine, where the tests' servers are."""
         self.cluster_token = ""
         self._work = work
+        self._preload = next(_PRELOADS)
         self._process: processes.Process | None = None
 
     @property
@@ -67,7 +75,9 @@ class Node:
         """Start the process. Use `ready` to wait until it serves."""
         env = {"ARIACLUSTER_CONFIG": "", **(locked.SETTINGS if locked.ENABLED else {}), **(env or {})}
         locked.tokens[self.port] = locked.tokens[self.ui_port] = lambda: self.token
-        self._process = await processes.start(self.command(*arguments), self._work / "logs", name=self.name, env=env)
+        preload = self._preload if tuple(self.program) == (str(PROGRAM),) else None
+        command = self.command(*arguments)
+        self._process = await processes.start(command, self._work / "logs", name=self.name, env=env, preload=preload)
 
     async def ready(self, *, timeout: float = 20 * SECOND) -> None:
         async def answers() -> bool:

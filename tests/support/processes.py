@@ -10,14 +10,18 @@ import itertools
 import os
 import subprocess
 import sys
+import threading
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signals
-from typing import TypeVar, cast, overload
+from typing import NamedTuple, TypeVar, cast, overload
 
 import psutil
+
+from tests.support import fork_server
+from tests.support.fork_server import ForkedProcess, ForkServer
 
 T = TypeVar("T")
 
@@ -31,6 +35,8 @@ _SHARE = 10
 _TAIL_BYTES = 4000
 _serial = itertools.count(1)
 _guard: tuple[int, int] | None = None  # pid of its creator, and our end of its pipe
+_fork_servers: dict["Preload", ForkServer] = {}
+_fork_servers_lock = threading.Lock()
 
 _GUARD = """
 import os, sys
@@ -70,10 +76,19 @@ async def until(condition: Callable[[], T | Awaitable[T]], what: str, *, timeout
         await asyncio.sleep(min(max(_POLL_S, _SHARE * (now() - wanted)), _LONGEST_POLL_S))
 
 
+class Preload(NamedTuple):
+    """The fork server from which a Python program can start faster."""
+
+    modules: tuple[str, ...]
+    """The first has the program's `main()`. The others are those that it imports only while it runs."""
+    server: int = 0
+    """Programs that must not share a hash seed use servers with different numbers."""
+
+
 class Process:
     """A running program, created by `start`. `stop` also handles paused programs and leftover children."""
 
-    def __init__(self, name: str, popen: subprocess.Popen[bytes], log: Path, mark: str) -> None:
+    def __init__(self, name: str, popen: subprocess.Popen[bytes] | ForkedProcess, log: Path, mark: str) -> None:
         self.name = name
         self.log = log
         self.pid = popen.pid
@@ -97,7 +112,7 @@ class Process:
     async def wait(self, *, timeout: float = 10.0) -> int:
         """Wait for the exit and return the code. Raise TimeoutError after `timeout` seconds."""
         await until(lambda: not self.running, f"{self.name} (pid {self.pid}) exits", timeout=timeout)
-        return self._popen.returncode
+        return cast(int, self.returncode)
 
     async def wait_for_text(self, text: str, *, timeout: float = 10.0) -> str:
         """Return the output once it contains `text`. Raise AssertionError with the last output on exit or timeout."""
@@ -178,7 +193,7 @@ class Process:
             return not self.running and not await self.family()
 
         await until(gone, f"{self.name} (pid {self.pid}) and its children are gone")
-        return self._popen.returncode
+        return cast(int, self.returncode)
 
     def _family(self) -> list[psutil.Process]:
         return [process for process in psutil.process_iter() if self._owns(process)]
@@ -212,9 +227,13 @@ async def start(
     name: str | None = None,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
+    preload: Preload | None = None,
 ) -> Process:
-    """Starts a program; its output goes to `folder`/NAME.log. `env` is added to the environment. The caller stops it."""
-    return await asyncio.to_thread(_start, args, folder, name or Path(args[0]).name, env or {}, cwd)
+    """Start a program; its output goes to `folder`/NAME.log. `env` is added to the environment. The caller stops it.
+
+    With `preload`, the program is forked if `fork_server.is_enabled`. Then `args` is only its `sys.argv`.
+    """
+    return await asyncio.to_thread(_start, args, folder, name or Path(args[0]).name, env or {}, cwd, preload)
 
 
 @asynccontextmanager
@@ -234,21 +253,42 @@ async def running(
         await process.stop()
 
 
-def _start(args: Sequence[str | Path], folder: Path, name: str, env: Mapping[str, str], cwd: Path | None) -> Process:
+def _start(
+    args: Sequence[str | Path],
+    folder: Path,
+    name: str,
+    env: Mapping[str, str],
+    cwd: Path | None,
+    preload: Preload | None,
+) -> Process:
     _ensure_guard()
     folder.mkdir(parents=True, exist_ok=True)
     mark = f"{_RUN}-{next(_serial)}"
+    env = {**_outside(), **env, _MARK: mark}
+    child: subprocess.Popen[bytes] | ForkedProcess
     with _new_log(folder, name).open("wb") as log:
-        popen = subprocess.Popen(
-            args,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            cwd=cwd,
-            env={**_outside(), **env, _MARK: mark},
-            start_new_session=True,
-        )
-    return Process(name, popen, Path(log.name), mark)
+        if preload and fork_server.is_enabled():
+            request = fork_server.Request([str(word) for word in args], env, str(cwd or Path.cwd()))
+            child = _fork_server_for(preload).start(request, log.fileno())
+        else:
+            child = subprocess.Popen(
+                args,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                cwd=cwd,
+                env=env,
+                start_new_session=True,
+            )
+    return Process(name, child, Path(log.name), mark)
+
+
+def _fork_server_for(preload: Preload) -> ForkServer:
+    """Start the server on its first use. Its children show its marker in `/proc`, so the guard finds them."""
+    with _fork_servers_lock:
+        if preload not in _fork_servers:
+            _fork_servers[preload] = ForkServer(preload.modules, {**_outside(), _MARK: _RUN})
+        return _fork_servers[preload]
 
 
 def _new_log(folder: Path, name: str) -> Path:

@@ -102,6 +102,7 @@ def test_benchmark_command_runs_to_its_end(command: str) -> None:
 
 
 @pytest.mark.parametrize("command", commands_of("docs/benchmarks.md"))
+@pytest.mark.slow
 def test_benchmark_command_has_valid_arguments(command: str, tmp_path: Path) -> None:
     """The command runs as it is written, but ends as soon as its arguments are accepted."""
     (tmp_path / "sitecustomize.py").write_text(END_AFTER_PARSING)

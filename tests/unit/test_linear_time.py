@@ -24,12 +24,13 @@ def slow_input(use: Use) -> Repetition | None:
     return find_slow_input(use.run, repetitions(use.pattern), SHORT)
 
 
+@pytest.mark.medium
 def test_every_pattern_takes_linear_time() -> None:
     assert len(all_uses()) > 100
     assert {f"{use.module}:{use.line}": slow for use in all_uses() if (slow := slow_input(use))} == {}
 
 
-@pytest.mark.slow
+@pytest.mark.medium
 def test_every_parser_takes_linear_time() -> None:
     assert len(scanners()) > 20
     inputs = {name: mixtures(name.rpartition(".")[0], 40) for name in scanners()}

@@ -15,7 +15,7 @@ from tests.integration.clients.rpc_server import SECRET, Server, poll
 from tests.support import processes
 from tests.support.servers.origin import Origin
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 REQUIREMENTS = Path(__file__).with_name("flexget.lock")
 

@@ -319,6 +319,7 @@ def workers() -> list[str]:
     return [f"w{number}" for number in range(WORKERS)]
 
 
+@pytest.mark.slow
 async def test_five_nodes_stay_consistent_under_random_faults(tmp_path: Path) -> None:
     log.info("the dice of this run", RAFT_SEED=SEED, RAFT_ROUNDS=ROUNDS)
     async with AsyncExitStack() as stack:

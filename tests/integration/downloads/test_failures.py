@@ -47,7 +47,9 @@ async def run(*command: str) -> str:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    return Node("alone", tmp_path, "bad-days")
+    node = Node("alone", tmp_path, "bad-days")
+    node.program = nodes.UNFORKED
+    return node
 
 
 @pytest.mark.parametrize("which", ["API", "other nodes"])

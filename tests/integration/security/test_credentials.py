@@ -38,7 +38,7 @@ async def command_lines(cluster: Cluster) -> str:
 @pytest.mark.parametrize("form", ["text", "json"])
 async def test_secrets_are_not_in_logs_files_or_command_lines(form: str, tmp_path: Path) -> None:
     settings = {"ARIACLUSTER_LOG_LEVEL": "debug", "ARIACLUSTER_LOG_FORMAT": form}
-    async with origin.serving() as site, nodes.cluster(tmp_path, 1, env=settings) as cluster:
+    async with origin.serving() as site, nodes.cluster(tmp_path, 1, programs=[nodes.UNFORKED], env=settings) as cluster:
         [node] = cluster.nodes
         port = site.url("").rpartition(":")[2]
         slow = await submit(cluster, url=site.url("/bytes/3000000/slow", rate=600_000), headers=HEADERS)

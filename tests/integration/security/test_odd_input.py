@@ -165,6 +165,7 @@ async def internal_errors(port: int, requests: list[Request], tls: SSLContext | 
     return failed
 
 
+@pytest.mark.slow
 async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> None:
     node = site.other
     shared = URL((await node.post(f"/tasks/{site.task}/share", {"file": 1}))[1]["url"])

@@ -19,7 +19,7 @@ from tests.support.docker import Docker
 from tests.support.documentation.commands import ROOT, commands_of
 from tests.support.processes import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs_sources, pytest.mark.timeout(600)]
 
 ARIACLUSTER = Path(sys.executable).with_name("ariacluster")
 PAGE = "import urllib.request as web; print(web.urlopen('http://localhost:8080/', timeout=10).read().decode())"

@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs_sources]
 ACTIONLINT = shutil.which("actionlint", path=f"{sys.prefix}/actionlint/bin:{os.environ['PATH']}")
 
 
+@pytest.mark.slow
 async def test_sdist_and_wheel_are_complete(tmp_path: Path) -> None:
     # In the checkout, setuptools would also pack the files that earlier builds have listed.
     sources = await checkout.copy_to(tmp_path)
@@ -41,6 +42,7 @@ def test_changelog_has_this_version() -> None:
     assert f"## {__version__}" in (ROOT / "CHANGELOG.md").read_text("utf-8").splitlines()
 
 
+@pytest.mark.slow
 async def test_workflows_are_valid() -> None:
     if not ACTIONLINT:
         pytest.skip("needs actionlint")

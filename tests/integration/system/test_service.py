@@ -17,7 +17,7 @@ from tests.support.documentation.commands import blocks_of, commands_of
 from tests.support.processes import until
 from tests.support.systemd import Systemd
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(180)]
 
 ROOT = Path(__file__).parents[3]
 UNIT = ROOT / "config" / "ariacluster.service"

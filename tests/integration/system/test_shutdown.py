@@ -20,7 +20,10 @@ SIZE = 3_000_000
 async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(tmp_path: Path) -> None:
     # On a busy machine the restart takes longer than the tests' usual node timeout.
     timeout = ("--node-timeout", "60")
-    async with origin.serving() as site, nodes.cluster(tmp_path, arguments=timeout) as cluster:
+    async with (
+        origin.serving() as site,
+        nodes.cluster(tmp_path, programs=[nodes.UNFORKED] * 3, arguments=timeout) as cluster,
+    ):
         leader = await cluster.leader()
         url = site.url(f"/bytes/{SIZE}/half", rate=700_000)
         status, task = await leader.post("/tasks", {"url": url, "node": leader.name})
@@ -47,7 +50,7 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
 
 @pytest.mark.parametrize("number", [SIGTERM, SIGINT])
 async def test_repeated_signals_still_stop_gracefully(number: Signals, tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, 1) as cluster:
+    async with nodes.cluster(tmp_path, 1, programs=[nodes.UNFORKED]) as cluster:
         [node] = cluster.nodes
         while node.process.running:
             node.process.signal(number)
@@ -60,6 +63,7 @@ async def test_repeated_signals_still_stop_gracefully(number: Signals, tmp_path:
 @pytest.mark.parametrize("moment", ["event=starting", 'event="aria2 started"', 'event="creating cluster"'])
 async def test_signal_during_startup_stops_gracefully(moment: str, tmp_path: Path) -> None:
     node = Node("early", tmp_path, "stopping")
+    node.program = nodes.UNFORKED
     await node.start("--no-mdns")
     await node.process.wait_for_text(moment, timeout=20)
     node.process.signal(SIGINT)

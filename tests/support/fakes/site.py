@@ -46,6 +46,8 @@ ROOM = 10**12
 identity_of = cache(create_identity)
 """Returns the same identity for a node id in all tests."""
 
+_deletions: list[Callable[[], object]] = []
+
 
 class RecordingDataFolder(DataFolder):
     """Also list each membership as soon as its saving begins."""
@@ -102,7 +104,7 @@ class SiteNode(Wiring):
         self.download_folder = data / "downloads"
         self.disk = LocalDownloadStorage(self.download_folder, me.id, data, name)
         """The real folder with the finished files. The worker doesn't use it."""
-        weakref.finalize(self, _delete, data, self.disk)
+        _deletions.append(weakref.finalize(self, _delete, data, self.disk))
         adapters = Adapters(
             clock=self.clock,
             downloader=self.downloader,
@@ -162,6 +164,12 @@ class SiteNode(Wiring):
     def status_of(self, task_id: str) -> Callable[[], str]:
         """Return a function that gives the task's current state, or `gone`."""
         return lambda: self.task(task_id).state.value if task_id in self.replica.state.tasks else "gone"
+
+
+def delete_nodes() -> None:
+    """Close and delete the folders of all nodes so far. The garbage collector misses those that `gc.freeze` has hidden."""
+    while _deletions:
+        _deletions.pop()()
 
 
 def _delete(data: Path, disk: LocalDownloadStorage) -> None:

@@ -87,4 +87,4 @@ def _prepare(kind: str, root: Path, work: Path, port: int) -> list[str | Path]:
 def find_program(name: str) -> str:
     """Return the path of a program, or skip the test."""
     search = os.pathsep.join([f"{sys.prefix}/rclone/bin", os.environ.get("PATH", ""), "/usr/sbin"])
-    return shutil.which(name, path=search) or pytest.skip(f"no {name} on this machine: run scripts/test --all as root")
+    return shutil.which(name, path=search) or pytest.skip(f"no {name} on this machine: run scripts/test --ci as root")

@@ -33,7 +33,7 @@ from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, add_torrent, remove
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
+pytestmark = [pytest.mark.integration, pytest.mark.medium]
 
 A, B = "00000000000000aa", "00000000000000bb"
 BINARIES = {"installed": "/usr/bin:/usr/local/bin", "packaged": ""}

@@ -1,0 +1,24 @@
+# The tests that CI leaves out. CONTRIBUTING.md says when to run them by hand.
+name: Slow tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container: # see ci.yml for the reasons
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: chown -R root:root .
+      - run: scripts/test --slow

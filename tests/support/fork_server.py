@@ -1,0 +1,147 @@
+"""Start a Python program by forking a process that has already imported it. For a node, that saves over a second of CPU time.
+
+The result is a real process with its own session, which can be paused and killed. It differs from a normal start in three
+ways: `/proc` shows the command line and environment of the server, the hash seed is the server's, and variables that the
+interpreter itself reads, such as `PYTHONPATH`, have no effect.
+"""
+
+import gc
+import importlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, NoReturn
+
+_MAX_REQUEST_BYTES = 200_000
+_MAX_NUMBER_BYTES = 16
+
+
+def is_enabled() -> bool:
+    """Return whether programs may be forked. Only pytest enables it, so that benchmarks measure the real program."""
+    return os.environ.get("TEST_FORK") == "1"
+
+
+class Request(NamedTuple):
+    """How to run the program."""
+
+    argv: Sequence[str]
+    env: Mapping[str, str]
+    cwd: str
+
+
+class ForkedProcess:
+    """A program that `ForkServer.start` has started, with the parts of `subprocess.Popen` that tests need."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self._returncode: int | None = None
+        pid = channel.recv(_MAX_NUMBER_BYTES)
+        if not pid:
+            channel.close()
+            raise RuntimeError("The fork server has failed. Its output has the reason.")
+        self.pid = int(pid)
+        channel.setblocking(False)
+
+    def poll(self) -> int | None:
+        """Return None while it runs, then its exit code, or the negative number of the signal that has killed it."""
+        if self._returncode is None:
+            try:
+                self._returncode = int(self._channel.recv(_MAX_NUMBER_BYTES))
+            except BlockingIOError:
+                return None
+            self._channel.close()
+        return self._returncode
+
+
+class ForkServer:
+    """A process that has imported `modules`. For each `start`, a child of it runs `main()` of the first one.
+
+    It ends with the process that has created it.
+    """
+
+    def __init__(self, modules: Sequence[str], env: Mapping[str, str]) -> None:
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with ours, theirs:
+            # The command returns at once and leaves the server behind, because some tests expect to have no children.
+            subprocess.run([sys.executable, "-P", __file__, *modules], stdin=theirs.fileno(), env=env, check=True)
+            self._requests = ours.detach()
+
+    def start(self, request: Request, output: int) -> ForkedProcess:
+        """Start the program without input. Its stdout and stderr go to the file descriptor `output`. Blocking."""
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs, socket.socket(fileno=os.dup(self._requests)) as requests:
+            socket.send_fds(requests, [json.dumps(request).encode()], [theirs.fileno(), output])
+        return ForkedProcess(ours)
+
+
+def preload(*modules: str) -> None:
+    """Import a program before it is forked."""
+    for module in modules:
+        importlib.import_module(module)
+    gc.freeze()  # Otherwise the first collection in each child would visit, and so copy, all these objects.
+
+
+def become(request: Request, output: int) -> None:
+    """Make a forked child look like a program that has just been started in a session of its own."""
+    os.setsid()
+    os.chdir(request.cwd)
+    os.environ.clear()
+    os.environ.update(request.env)
+    sys.argv[:] = request.argv
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+
+
+def close_inherited_files() -> None:
+    """Close all file descriptors except stdin, stdout and stderr, as `subprocess` does."""
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+
+
+def _serve() -> None:
+    """Fork a supervisor and a program for each request on stdin. Return only in the process of a program."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel reaps the supervisors.
+    requests = socket.socket(fileno=0)
+    while True:
+        data, descriptors, _, _ = socket.recv_fds(requests, _MAX_REQUEST_BYTES, 2)
+        if not data:
+            os._exit(0)
+        channel, output = descriptors
+        if os.fork() == 0:
+            break
+        os.close(channel)
+        os.close(output)
+
+    requests.detach()
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    if program := os.fork():
+        _supervise(program, channel)
+    become(Request(*json.loads(data)), output)
+    os.write(channel, b"%d" % os.getpid())
+    close_inherited_files()
+
+
+def _supervise(pid: int, channel: int) -> NoReturn:
+    """Report the exit of the program. It stays a zombie until the test has read that, so that its pid is not reused."""
+    try:
+        ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        assert ended is not None
+        os.write(channel, b"%d" % (ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status))
+        os.read(channel, 1)
+    finally:
+        os.waitpid(pid, 0)
+        os._exit(0)
+
+
+if __name__ == "__main__":
+    if os.fork():
+        os._exit(0)
+    os.setsid()
+    main_module = sys.argv[1]
+    preload(*sys.argv[1:])
+    _serve()
+    sys.exit(sys.modules[main_module].main())
