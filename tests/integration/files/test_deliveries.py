@@ -8,7 +8,7 @@ from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
-import pytest
+import pytest_asyncio
 from aiohttp import test_utils
 from aiohttp import web as aiohttp_web
 
@@ -313,15 +313,23 @@ async def test_file_keeps_its_time_if_publishing_it_fails_at_first(cluster: Clus
     assert (b.downloads / "blocked/old").stat().st_mtime == 1_600_000_000
 
 
+@pytest_asyncio.fixture(loop_scope="module")
+async def never_standalone(cluster: Cluster) -> AsyncIterator[Node]:
+    """The third node. However long it has no leader, also after a restart, it completes no task on its own."""
+    node = cluster.nodes[2]
+    usual = node.program
+    async with stopped(cluster, node):
+        node.program = (sys.executable, "-c", NEVER_STANDALONE)
+    yield node
+    async with stopped(cluster, node):
+        node.program = usual
+
+
 async def test_files_published_before_an_edit_do_not_complete_the_task(
-    cluster: Cluster, web: Origin, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, web: Origin, never_standalone: Node
 ) -> None:
     """Their node has no majority when it publishes them, and is killed before it can report them."""
-    a, b, c = cluster.nodes
-    await c.stop()
-    with monkeypatch.context() as patch:
-        patch.setattr(c, "program", (sys.executable, "-c", NEVER_STANDALONE))
-        await restart(cluster, c)
+    a, b, c = *cluster.nodes[:2], never_standalone
     urls = [web.url(f"/bytes/100000/late{number}") for number in range(2)]
     for url in urls:
         web.throttle(url, 1000)
