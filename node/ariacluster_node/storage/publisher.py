@@ -427,8 +427,12 @@ def _ctimes_in_tree(tree: Path, move: Move, files: Sequence[ManifestFile]) -> di
     """
     if not move.tree:
         return {}
-    paths = {number: files[number - 1].path.removeprefix(f"{move.target}/") for number in move.staged}
-    return {number: os.lstat(tree / path).st_ctime_ns for number, path in paths.items()}
+    ctimes = {}
+    for number in move.staged:
+        path = tree / files[number - 1].path.removeprefix(f"{move.target}/")
+        with suppress(FileNotFoundError):  # A file that is lost must not keep the others from appearing.
+            ctimes[number] = os.lstat(path).st_ctime_ns
+    return ctimes
 
 
 def _move(source: Path, target: Path, *, reserved: bool) -> bool:

@@ -147,6 +147,7 @@ async def test_copy_keeps_a_file_and_a_folder_with_one_name_apart(folders: Local
 # -- power cuts ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("links", "seeding"), [(True, False), (False, False), (True, True)])
 async def test_download_recovers_from_a_crash_at_any_moment(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool, seeding: bool
@@ -312,6 +313,20 @@ async def test_partly_published_files_stay_listed(
     await folders.files.check(manifest.id)
     await folders.files.delete(manifest.id)
     assert below(root) == theirs
+
+
+async def test_file_that_is_lost_from_a_half_published_download_does_not_block_the_others(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(await folders.open(A, discard_existing=True), {"a.bin": b"a", "b/kept": b"1", "b/lost": b"2"})
+    with monkeypatch.context() as patch:
+        patch.setattr("ariacluster_node.storage.publisher._is_same_file", refuse(errno.EIO))
+        with pytest.raises(Unavailable):
+            await publish(folders, A, 1, "")
+    [lost] = root.glob(".ariacluster/**/lost")
+    lost.unlink()
+    await publish(folders, A, 1, "")
+    assert below(root) == {"a.bin": b"a", "b/kept": b"1"}
 
 
 async def test_discard_needs_no_free_space(
