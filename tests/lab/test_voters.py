@@ -93,9 +93,17 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await visitor.start()
         await lab.alive()
         await voting(lab, 3)
+        # Either of the two may be the last to have the vote, and can pass it on only to a node that it is connected to.
+        await lab.until(lambda: has_connected(visitor, desktop), "the visitor is connected to the desktop", within=20)
         assert list(await asyncio.gather(nas.stop(), visitor.stop())) == [0, 0]
         await has_only_vote(lab, desktop)
         await accepts_changes(desktop)
+
+
+async def has_connected(host: Host, peer: Host) -> bool:
+    """Return whether the node of `host` has connected to `peer` since its last start."""
+    since_start = (await host.log_text()).rpartition("event=starting")[2]
+    return f'event="peer connected" node={peer.name}' in since_start
 
 
 async def has_one_voter(host: Host) -> bool:
