@@ -8,7 +8,7 @@ import gc
 import importlib.util
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import psutil
@@ -35,7 +35,7 @@ settings.register_profile(
 )
 settings.load_profile("tests")
 
-MEDIUM_FOLDERS = {Path(__file__).parent / "tests" / name for name in ("browser", "integration", "lab")}
+UNIT_TESTS = Path(__file__).parent / "tests" / "unit"
 AGAINST_WHEEL = os.environ.get("TEST_WHEEL") == "1"
 MAX_SUMMARY_CHARS = 1000
 
@@ -54,11 +54,22 @@ def pytest_sessionstart() -> None:
                 raise pytest.UsageError(f"{package} is imported from {folder}, not from the installed wheel.")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector. Imports leave little garbage, and each worker would search for it for seconds."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by these marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests in `MEDIUM_FOLDERS` as medium, except for the smoke tests. Skip those that can't run in this mode."""
+    """Mark all tests as medium that are neither unit tests nor smoke tests. Skip those that can't run in this mode."""
     for item in items:
-        if not MEDIUM_FOLDERS.isdisjoint(item.path.parents) and not item.get_closest_marker("smoke"):
+        if not item.path.is_relative_to(UNIT_TESTS) and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.medium)
         if locked.ENABLED and item.get_closest_marker("own_access"):
             item.add_marker(pytest.mark.skip(reason="needs an open cluster, or locks it by itself"))

@@ -21,4 +21,7 @@ jobs:
         with:
           persist-credentials: false
       - run: chown -R root:root .
+      - run: apt-get update && apt-get install -y --no-install-recommends docker.io docker-compose iptables mmdebstrap
       - run: scripts/test --slow
+        env:
+          TEST_DOCKER: "1" # fail instead of skipping

@@ -98,6 +98,7 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
         assert (await node.call("PUT", "/clients/seeding", {}))[1]["seeding"] == {}
 
 
+@pytest.mark.slow
 async def test_locked_cluster_with_https_offers_a_token(tmp_path: Path, session: aiohttp.ClientSession) -> None:
     certificate, node = tmp_path / "node.pem", nodes.Node("nas", tmp_path, "test-connect")
     own_certificate(certificate)

@@ -77,6 +77,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         assert len(saved) == 3, "the error was not saved as a file"
 
 
+@pytest.mark.slow
 async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None:
     async with (
         origin.serving() as web,

@@ -12,6 +12,7 @@ from tests.support.servers.origin import serving
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, web_apps=True) as cluster, serving() as origin, chromium() as browser:

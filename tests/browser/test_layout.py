@@ -37,6 +37,7 @@ async def box(element: Locator) -> FloatRect:
     return found
 
 
+@pytest.mark.slow
 async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: BusySite) -> None:
     page = await watched.open("/tasks")
     row = page.locator("[data-task]").first
@@ -129,6 +130,7 @@ async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
     await expect(watched.page.locator("[data-task]")).to_have_count(50, timeout=LOAD_TIMEOUT_MS)
 
 
+@pytest.mark.slow
 async def test_color_themes_are_readable_and_remembered(watched: Watched, cluster: BusySite) -> None:
     await cluster.record_a_year()
     page = await watched.open("/settings")

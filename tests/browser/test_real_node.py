@@ -47,6 +47,7 @@ async def save(page: Page) -> None:
     await expect(page.get_by_role("button", name="Save")).to_have_count(0)
 
 
+@pytest.mark.slow
 async def test_files_and_limits_of_a_torrent_can_change(watched: Watched, node: Node, tmp_path: Path) -> None:
     album, torrent = tmp_path / "album", tmp_path / "album.torrent"
     album.mkdir()
@@ -222,6 +223,7 @@ async def test_draining_node_names_the_downloads_that_it_waits_for(watched: Watc
         await expect(page.locator(".ac-download-row", has_text="slow.iso")).to_contain_text("No other node can take it")
 
 
+@pytest.mark.slow
 async def test_page_can_be_kept_and_a_login_host_allowed(watched: Watched, node: Node) -> None:
     async with serving() as origin, archive_of(origin.url("/bytes/1000/data.nc")) as archive:
         origin.expire("/film.mkv")
@@ -292,6 +294,7 @@ async def test_failed_download_shows_its_bytes_and_continues_with_a_login(watche
     await until(lambda: not (node.downloads / "film.bin").exists(), "the file is deleted")
 
 
+@pytest.mark.slow
 async def test_schedule_and_notifications_can_be_set(watched: Watched, node: Node) -> None:
     async with webhook() as (address, texts):
         page = await watched.open("/settings")

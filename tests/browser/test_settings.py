@@ -86,6 +86,7 @@ async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_path: Path) -> None:
     """Private windows, which the other tests use, can neither register protocols nor install apps."""
     magnet, program = f"magnet:?xt=urn:btih:{'a' * 40}&dn=a+b&tr=http%3A%2F%2F127.0.0.1%2F", find_chromium()

@@ -33,7 +33,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
-@pytest.mark.parametrize(("theme", "phone"), [("light", True), ("dark", False)])
+@pytest.mark.parametrize(("theme", "phone"), [("light", True), pytest.param("dark", False, marks=pytest.mark.slow)])
 async def test_page_and_dialog_are_accessible_and_update_live(
     cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
@@ -109,6 +109,7 @@ async def test_links_and_files_are_added_from_any_page(cluster: BusySite, browse
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/tasks?add=1")

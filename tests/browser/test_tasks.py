@@ -38,7 +38,7 @@ def rows(page: Page) -> Locator:
     return page.locator("[data-task]")
 
 
-@pytest.mark.parametrize(("theme", "phone"), [("light", True), ("dark", False)])
+@pytest.mark.parametrize(("theme", "phone"), [("light", True), pytest.param("dark", False, marks=pytest.mark.slow)])
 async def test_hostile_names_are_harmless(
     cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
@@ -220,6 +220,7 @@ async def test_rows_keep_their_places_while_some_are_selected(
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     node = cluster.nodes[2].me.name
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:

@@ -99,7 +99,7 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
         await network.close()
 
 
-@pytest.fixture(params=[fake, own, pytest.param(before_nginx, marks=[pytest.mark.integration, pytest.mark.medium])])
+@pytest.fixture(params=[fake, own, pytest.param(before_nginx, marks=pytest.mark.integration)])
 async def bench(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Bench]:

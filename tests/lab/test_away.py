@@ -168,6 +168,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         await lab.until(united, "the NAS has all tasks")
 
 
+@pytest.mark.slow
 async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> None:
     """Two laptops get new addresses and find each other; it is enough to tell one of them that this network is home.
     A lone one has to be told, too. A container on a laptop notices nothing."""

@@ -23,7 +23,9 @@ HEALED_WITHIN = 10.0
 LATE_AFTER = 20.0
 
 
-@pytest.mark.parametrize("lost", [0, 30], ids=lambda percent: f"{percent} percent lost")
+@pytest.mark.parametrize(
+    "lost", [pytest.param(0, marks=pytest.mark.slow), 30], ids=lambda percent: f"{percent} percent lost"
+)
 @pytest.mark.parametrize("storm", range(STORMS))
 async def test_ten_nodes_started_at_once_form_one_cluster(storm: int, lost: int) -> None:
     """Within 10 s, even with 30% mDNS packet loss."""

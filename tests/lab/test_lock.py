@@ -80,6 +80,7 @@ async def is_accepted(source: Host, identity: Identity, target: Host, port: int)
             return False
 
 
+@pytest.mark.slow
 async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) -> None:
     (tmp_path / "password").write_text(PASSWORD + "\n")
     async with Lab(hosts=7) as lab:

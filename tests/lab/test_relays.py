@@ -92,6 +92,7 @@ async def test_download_survives_frozen_and_killed_relays(uplinks: Uplinks) -> N
     await uplinks.finish("big", task_id)
 
 
+@pytest.mark.slow
 async def test_unsuitable_downloads_stay_with_their_node(uplinks: Uplinks) -> None:
     cases: dict[str, dict[str, Any]] = {
         "once": {"query": {"quota": 1}},

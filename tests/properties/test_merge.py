@@ -3,7 +3,6 @@
 from itertools import permutations
 
 import msgspec
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -43,7 +42,6 @@ def rows(state: ClusterState) -> dict[str, Task]:
 three = st.tuples(histories, histories, histories)
 
 
-@pytest.mark.medium
 @given(histories, three)
 @settings(max_examples=100)
 def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], ...]) -> None:
@@ -58,7 +56,6 @@ def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], 
     assert all(outcome == outcomes[0] for outcome in outcomes)
 
 
-@pytest.mark.medium
 @given(histories, three)
 def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)
@@ -72,7 +69,6 @@ def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list
         assert into.tasks[row.id].seq == row.seq  # existing tasks keep their position
 
 
-@pytest.mark.medium
 @given(histories, three)
 def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)
@@ -82,7 +78,6 @@ def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step
     assert all(into.tasks[task_id].state is TaskState.COMPLETED for task_id in done - into.removed_ids.keys())
 
 
-@pytest.mark.medium
 @given(histories, three)
 def test_merging_two_tasks_is_commutative(common: list[Step], own: tuple[list[Step], ...]) -> None:
     first, second, third = (rows(state) for state in apart(common, *own))

@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Iterator
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -298,7 +297,6 @@ def situations(draw: st.DrawFn) -> Situation:
     return Situation(state, draw(views_of(state)), author.now)
 
 
-@pytest.mark.medium
 @given(situations())
 @settings(max_examples=300)
 def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
@@ -317,7 +315,6 @@ def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
     assert not moved or max(moved.values()) == 1, "moved back and forth"
 
 
-@pytest.mark.medium
 @given(situations())
 @settings(max_examples=200)
 def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
@@ -334,7 +331,6 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
             assert to_text(why) != "Waiting to be assigned to a node."
 
 
-@pytest.mark.medium
 @given(situations())
 def test_batch_decision_places_as_many_tasks_as_single_steps(situation: Situation) -> None:
     other = Situation(restore(parts(take(situation.state))), list(situation.views.values()), situation.now)

@@ -3,7 +3,6 @@
 from unittest import mock
 
 import msgspec
-import pytest
 from hypothesis import given, settings
 
 from ariacluster.domain.task import Task, TaskState
@@ -48,7 +47,6 @@ def rows(state: ClusterState) -> dict[str, Task]:
     return {row.id: msgspec.structs.replace(row, seq=0, handed_over=0) for row in state.tasks.values()}
 
 
-@pytest.mark.medium
 @given(histories, histories)
 @settings(max_examples=50)
 def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own: list[Step]) -> None:
@@ -68,7 +66,6 @@ def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own:
         assert (rows(cluster), cluster.removed_ids) == (rows(table.state), table.state.removed_ids)
 
 
-@pytest.mark.medium
 @given(histories, histories, histories)
 @settings(max_examples=50)
 def test_changed_cluster_keeps_its_files_and_gets_the_decisions(

@@ -1,7 +1,6 @@
 """The state machine under any history of proposals."""
 
 import msgspec
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
@@ -38,7 +37,6 @@ def through_a_snapshot(state: ClusterState) -> ClusterState:
     return log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
 
 
-@pytest.mark.medium
 @given(histories)
 @settings(max_examples=400)
 def test_every_step_keeps_the_invariants(history: list[Step]) -> None:

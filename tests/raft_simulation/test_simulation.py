@@ -51,7 +51,7 @@ def test_no_schedule_is_violated(profile: str, schedules: int) -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_schedules_make_progress() -> None:
     """A cluster that never works would violate nothing."""
     ran = simulate("12", "--profile", "members")
@@ -68,7 +68,6 @@ def test_schedules_make_progress() -> None:
     assert all(known.get(what, 0) > 10 for what in wanted), ran.stdout
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("profile", ["members", "shuffled"])
 def test_seed_is_reproducible(profile: str) -> None:
     first, again = (simulate("3", "--profile", profile, "--jobs", "1", "--traces") for _ in range(2))

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, NoReturn
 
 _MAX_REQUEST_BYTES = 200_000
-_MAX_NUMBER_BYTES = 16
+_MAX_REPLY_BYTES = 32
 
 
 def is_enabled() -> bool:
@@ -39,18 +39,18 @@ class ForkedProcess:
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
         self._returncode: int | None = None
-        pid = channel.recv(_MAX_NUMBER_BYTES)
-        if not pid:
+        reply = channel.recv(_MAX_REPLY_BYTES)
+        if not reply.startswith(b"pid "):
             channel.close()
-            raise RuntimeError("The fork server has failed. Its output has the reason.")
-        self.pid = int(pid)
+            raise RuntimeError("The fork server could not start the program. Its output has the reason.")
+        self.pid = int(reply.removeprefix(b"pid "))
         channel.setblocking(False)
 
     def poll(self) -> int | None:
         """Return None while it runs, then its exit code, or the negative number of the signal that has killed it."""
         if self._returncode is None:
             try:
-                self._returncode = int(self._channel.recv(_MAX_NUMBER_BYTES))
+                self._returncode = int(self._channel.recv(_MAX_REPLY_BYTES))
             except BlockingIOError:
                 return None
             self._channel.close()
@@ -121,7 +121,7 @@ def _serve() -> None:
     if program := os.fork():
         _supervise(program, channel)
     become(Request(*json.loads(data)), output)
-    os.write(channel, b"%d" % os.getpid())
+    os.write(channel, b"pid %d" % os.getpid())
     close_inherited_files()
 
 

@@ -24,7 +24,7 @@ def slow_input(use: Use) -> Repetition | None:
     return find_slow_input(use.run, repetitions(use.pattern), SHORT)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_every_pattern_takes_linear_time() -> None:
     assert len(all_uses()) > 100
     assert {f"{use.module}:{use.line}": slow for use in all_uses() if (slow := slow_input(use))} == {}
@@ -44,6 +44,7 @@ def test_links_in_a_row_are_found_in_linear_time(link: str) -> None:
     assert find_slow_input(find_links, [Repetition("", link, "")], SHORT) is None
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("pattern", "method"),
     [(r"(?s)(?:<!--.*?-->\s*)*<html", "match"), (r"\s*(\w*)\s*=", "match"), (r"code=[5-8] failed .+;", "finditer")],

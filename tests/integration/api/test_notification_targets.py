@@ -145,6 +145,7 @@ async def test_redirect_of_a_target_gives_the_node_no_orders(node: Node, scheme:
     assert ((await node.get(f"/tasks/{task['id']}"))[1]["status"], status) == ("paused", 409)
 
 
+@pytest.mark.slow
 async def test_proxy_on_this_machine_is_used_for_other_machines_only(tmp_path: Path) -> None:
     async with Target([OK]).serving() as proxy:
         env = {"http_proxy": f"http://{proxy.address}", "no_proxy": "127.0.0.1"}

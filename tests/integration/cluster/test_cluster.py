@@ -59,6 +59,7 @@ async def test_three_nodes_share_the_downloads_and_finish_those_of_a_killed_lead
             assert task["node_name"] != leader.name
 
 
+@pytest.mark.slow
 async def test_sixty_downloads_over_three_nodes(tmp_path: Path) -> None:
     """Tasks of every kind are submitted to different nodes. All hashes match, and every node downloads a share."""
     content = await tree.cached_tree(58)

@@ -102,6 +102,14 @@ def test_two_runs_have_no_port_in_common() -> None:
 
 # --- processes
 
+
+async def test_fork_that_fails_to_start_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If its exit code were taken for its pid, stopping it would send signals to process 1."""
+    monkeypatch.setenv("TEST_FORK", "1")
+    with pytest.raises(RuntimeError, match="could not start"):
+        await processes.start(["json"], tmp_path, cwd=tmp_path / "missing", preload=processes.Preload(("json.tool",)))
+
+
 _PARENT = """
 import os, subprocess, sys, time
 child = subprocess.Popen([sys.executable, "-c", "import time; print('child', flush=True); time.sleep(60)"],

@@ -158,6 +158,7 @@ async def finish(cluster: Cluster, task_id: str, changing: ChangingFile) -> None
     await node.call("DELETE", f"/tasks/{task_id}?data=true")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_number", range(ROUNDS))
 async def test_completed_file_is_one_version(tmp_path: Path, round_number: int) -> None:
     print(f"VERSIONS_SEED={SEED + round_number}")  # noqa: T201

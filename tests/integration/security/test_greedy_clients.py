@@ -265,6 +265,7 @@ async def test_rpc_lists_all_files_although_it_waits_for_a_thread(tmp_path: Path
         assert len(answer["result"]) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "status"), [("torrent", b"201"), ("torrent", b"400"), ("metalink", b"400")])
 async def test_compressed_uploads_do_not_pile_up_in_memory(kind: str, status: bytes, tmp_path: Path) -> None:
     filler = " " * 15_000_000
@@ -350,6 +351,7 @@ async def test_page_that_floods_the_web_app_with_events_is_disconnected(site: Si
     await check_others_are_served(site)
 
 
+@pytest.mark.slow
 async def test_pings_of_a_visitor_who_does_not_read_get_no_answer(site: Site) -> None:
     headers = "".join(f"{name}: {value.decode()}\r\n" for name, value in UPGRADE.items())
     head = f"GET /_nicegui_ws/socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"

@@ -205,6 +205,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     assert not failed, "\n".join(failed)
 
 
+@pytest.mark.slow
 async def test_odd_requests_cause_no_internal_error_in_the_web_app(site: Site) -> None:
     good = {"id": site.task, "index": "1", "name": "index.js", "key": assets.VERSION}
     library = f"/_nicegui/{nicegui_version}"

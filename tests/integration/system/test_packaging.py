@@ -42,7 +42,6 @@ def test_changelog_has_this_version() -> None:
     assert f"## {__version__}" in (ROOT / "CHANGELOG.md").read_text("utf-8").splitlines()
 
 
-@pytest.mark.slow
 async def test_workflows_are_valid() -> None:
     if not ACTIONLINT:
         pytest.skip("needs actionlint")

@@ -4,7 +4,6 @@ import pytest
 
 from tests.support.commands import output_of
 
-# Each list takes seconds of CPU time, and the installed wheel has no use for these runs.
 pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.own_access]
 
 
@@ -14,7 +13,6 @@ async def selected_by(*arguments: str) -> set[str]:
     return {line for line in listed.splitlines() if line.startswith("tests/") and "::" in line}
 
 
-@pytest.mark.slow
 async def test_every_test_runs_in_ci_or_in_the_slow_run() -> None:
     every_test = await selected_by("tests")
     assert len(every_test) > 9000

@@ -100,6 +100,7 @@ async def test_run_shows_why_its_node_does_not_start(tmp_path: Path) -> None:
         assert "Invalid slots" in await script.text()
 
 
+@pytest.mark.slow
 async def test_setup_replaces_a_half_made_environment_and_says_that_it_needs_the_internet(tmp_path: Path) -> None:
     await asyncio.to_thread(shutil.copytree, ROOT / "scripts", tmp_path / "scripts")
     for name in ("pyproject.toml", "requirements.lock"):

@@ -165,6 +165,7 @@ async def test_link_list_is_accepted(ask: ApiClient) -> None:
     assert (task["out"], task["priority"]) == ("name", "low")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["torrent", "metalink"])
 async def test_largest_document_is_accepted_by_every_upload_method(ask: ApiClient, kind: str) -> None:
     largest = padded(TORRENT, MAX_DOCUMENT) if kind == "torrent" else METALINK.ljust(MAX_DOCUMENT)
@@ -175,6 +176,7 @@ async def test_largest_document_is_accepted_by_every_upload_method(ask: ApiClien
     assert (status, known["accepted"]) == (200, 1)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("more", [1, 2, 3])
 @pytest.mark.parametrize("kind", ["torrent", "metalink"])
 async def test_oversized_document_is_refused_by_every_upload_method(

@@ -18,6 +18,8 @@ from tests.support.cli import ariacluster
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import task_id
 
+pytestmark = pytest.mark.medium
+
 ROOT = build()
 NOBODY = "http://127.0.0.1:1"
 

@@ -19,6 +19,8 @@ from tests.support.cli import Ran, ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import until
 
+pytestmark = pytest.mark.medium
+
 MB = 1_000_000
 
 

@@ -27,6 +27,8 @@ from tests.support.cli import ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import happened, node, running, task
 
+pytestmark = pytest.mark.medium
+
 MB = 1_000_000
 
 

@@ -82,6 +82,7 @@ def test_long_name_is_cut_before_its_extension(name: str, limit: int, cut: str) 
     assert fit(name, limit) == cut
 
 
+@pytest.mark.medium
 @given(
     st.binary() | st.text().map(lambda text: f"attachment; filename*={text}; filename={text}".encode(errors="replace"))
 )

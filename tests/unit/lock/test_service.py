@@ -25,6 +25,8 @@ from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until
 from tests.support.locked import PASSWORD
 
+pytestmark = pytest.mark.medium
+
 TASK = TaskCreate(url="http://origin.example/file")
 
 

@@ -56,6 +56,7 @@ def test_invalid_line_is_named(text: str, line: str) -> None:
         parse(text)
 
 
+@pytest.mark.medium
 @given(st.text())
 def test_any_text_is_read_or_refused(text: str) -> None:
     try:

@@ -100,6 +100,7 @@ def files(count: int, seed: int) -> list[int]:
     return [int(6_000_000 * rng.uniform(0.4, 1.6)) for _ in range(count)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("count", "least"), [(40, 0.94), (100, 0.96)])
 def test_batch_finishes_about_as_fast_as_the_best_split(count: int, least: float) -> None:
     rates = [RATE] * 4

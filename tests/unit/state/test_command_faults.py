@@ -133,6 +133,7 @@ def replicated(state: ClusterState) -> object:
     return msgspec.to_builtins(list(snapshot.parts(msgspec.structs.replace(snapshot.take(state), recent_proposals={}))))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("number", range(len(LOG)), ids=lambda number: f"{number}-{type(LOG[number]).__name__}")
 def test_command_that_raises_leaves_no_trace(number: int) -> None:
     expected = ClusterState()

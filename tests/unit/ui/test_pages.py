@@ -19,6 +19,8 @@ from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[BusySite]:

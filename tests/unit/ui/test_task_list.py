@@ -23,6 +23,8 @@ from tests.support.processes import until
 from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit
 
+pytestmark = pytest.mark.medium
+
 STATES = {state.value for state in TaskState}
 UNFINISHED = {"pending", "queued", "downloading"}
 

@@ -22,6 +22,8 @@ from tests.support.resources import failed, running, task
 from tests.support.servers.torrent import bencode, padded
 from tests.support.ui_visitor import Visitor, visit
 
+pytestmark = pytest.mark.medium
+
 TORRENT = bencode({"info": {"name": "set", "piece length": 4, "pieces": b"x" * 20, "length": 3}})
 DUPLICATE = Problem(title="", status=409, detail="Already in the list.", code="duplicate", task="a" * 16)
 

@@ -951,6 +951,7 @@ SCRIPT: list[tuple[str, int]] = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("segment", [1, 150, 10_000])
 @pytest.mark.parametrize("power", [False, True])
 def test_killed_at_every_operation(segment: int, power: bool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1010,6 +1011,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=400)
 @given(
     seed=st.integers(0, 2**32),
