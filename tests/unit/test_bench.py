@@ -68,9 +68,10 @@ async def test_failover_is_measured() -> None:
 
 @pytest.mark.slow
 async def test_learners_are_measured() -> None:
-    rows = (await tried("learners", TINY))["learners"]
+    """On a busy machine, the time may be over before the first proposal."""
+    rows = (await tried("learners", msgspec.structs.replace(TINY, seconds=0.0)))["learners"]
     assert [(row["nodes"], row["learners"], row["via"]) for row in rows] == [(1, 1, "leader"), (1, 1, "learner")]
-    assert all(row["per_second"] > 0 for row in rows)
+    assert all(row["per_second"] > 0 for row in rows), rows
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ DIFFERENT = 64
 class Load(msgspec.Struct, frozen=True, kw_only=True):
     """`window`: proposals in flight. `batch`: commands per proposal. `size`: bytes per command.
 
-    It ends after `seconds` or `count` proposals, whichever comes first.
+    It ends after `seconds` or `count` proposals, whichever comes first. The first proposal is always made.
     """
 
     name: str

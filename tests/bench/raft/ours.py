@@ -207,7 +207,7 @@ class Node:
             nonlocal failed
             for number in numbers:
                 wanted = time.perf_counter()
-                if wanted >= ends:
+                if number > 0 and wanted >= ends:
                     return
                 try:
                     await self._consensus.propose(payloads[number % len(payloads)], timeout=TIMEOUT_S)

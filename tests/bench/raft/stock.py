@@ -70,7 +70,7 @@ class Run:
 
     def _next(self) -> None:
         number, wanted = next(self._numbers), time.perf_counter()
-        if wanted >= self._ends or number >= self._load.count:
+        if (number > 0 and wanted >= self._ends) or number >= self._load.count:
             with self._lock:
                 self._open -= 1
                 if not self._open:
