@@ -21,11 +21,15 @@ async def test_wait_returns_after_the_time_limit() -> None:
     await asyncio.wait_for(WakeEvent().wait(0.001), 5)
 
 
-async def test_busy_loop_collects_calls() -> None:
+async def test_busy_loop_collects_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     wake = WakeEvent()
     wake()
     waiting = asyncio.create_task(wake.wait(60, at_least=0.005))
-    await asyncio.sleep(0)
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: now)  # On a busy machine, the pause could be over before the second call.
+        await asyncio.sleep(0)
     wake()
     await asyncio.wait_for(waiting, 5)
     again = asyncio.create_task(wake.wait(60))
