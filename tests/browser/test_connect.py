@@ -39,6 +39,7 @@ def version_call(secret: str) -> dict[str, Any]:
     return {"id": 1, "method": "aria2.getVersion", "params": [f"token:{secret}"]}
 
 
+@pytest.mark.slow
 async def test_programs_connect_and_find_their_files(tmp_path: Path, session: aiohttp.ClientSession) -> None:
     episode, rpc_port = tmp_path / "episode.mkv", str(ports.free_port())
     episode.write_bytes(b"episode" * 1000)

@@ -93,6 +93,7 @@ async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     watched.clean()
 
 
+@pytest.mark.slow
 async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: BusySite) -> None:
     page = watched.page
     await page.clock.set_system_time("2001-01-01")  # ages must not depend on the clock of the browser

@@ -93,6 +93,7 @@ async def create_and_revoke_token(owner: Watched, node: Node) -> None:
     await expect(page.get_by_role("list", name="Tokens")).to_contain_text("radarr")
 
 
+@pytest.mark.slow
 async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
     url = f"http://127.0.0.1:{node.ui_port}"
     async with chromium() as browser, visiting(browser, url) as owner, visiting(browser, url, theme="dark") as other:

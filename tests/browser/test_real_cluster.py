@@ -222,6 +222,7 @@ async def lose_majority(page: Page, node: Node, others: list[Node]) -> None:
     await expect(row).to_be_visible()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, browser: Browser, tmp_path: Path) -> None:
     leader = await cluster.leader()

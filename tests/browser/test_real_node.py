@@ -117,6 +117,7 @@ def contents(folder: Path, pattern: str = "*/*") -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.glob(pattern)}
 
 
+@pytest.mark.slow
 async def test_files_of_a_magnet_link_are_chosen_first(
     watched: Watched, node: Node, series: Path, tmp_path: Path
 ) -> None:
@@ -210,6 +211,7 @@ async def test_pasted_downloads_can_be_edited_and_found(watched: Watched, node: 
     await expect(page.locator(".ac-task-history")).to_contain_text("three.iso was added")
 
 
+@pytest.mark.slow
 async def test_draining_node_names_the_downloads_that_it_waits_for(watched: Watched, node: Node) -> None:
     async def has_data() -> bool:
         return bool((await node.get("/tasks"))[1][0]["completed_bytes"])
@@ -252,6 +254,7 @@ async def test_page_can_be_kept_and_a_login_host_allowed(watched: Watched, node:
         await expect(page.locator("[data-task]", has_text="Completed")).to_have_count(3)
 
 
+@pytest.mark.slow
 async def test_failed_download_shows_its_bytes_and_continues_with_a_login(watched: Watched, node: Node) -> None:
     body, expired = os.urandom(6_000_000), asyncio.Event()
 
@@ -317,6 +320,7 @@ async def test_schedule_and_notifications_can_be_set(watched: Watched, node: Nod
         await expect(page.get_by_role("link", name="Slow mode: 1.00 MB/s")).to_be_visible(visible=not was_slow)
 
 
+@pytest.mark.slow
 async def test_full_disk_leads_to_its_files_and_to_the_minimum(watched: Watched, node: Node) -> None:
     await node.call("PATCH", "/settings", {"min_free": 10**15})
     page = await watched.open("/nodes")

@@ -37,6 +37,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
+@pytest.mark.slow
 async def test_invalid_setting_keeps_other_changes(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
@@ -73,6 +74,7 @@ async def test_relays_are_turned_off(cluster: BusySite, browser: Browser, tmp_pa
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
@@ -116,6 +118,7 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
         assert watched.errors == []
 
 
+@pytest.mark.slow
 async def test_background_tab_shows_completed_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")

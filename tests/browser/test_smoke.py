@@ -40,7 +40,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
-@pytest.mark.parametrize(("theme", "phone"), [("light", False), ("dark", True)])
+@pytest.mark.parametrize(("theme", "phone"), [pytest.param("light", False, marks=pytest.mark.slow), ("dark", True)])
 async def test_pages_are_accessible_and_free_of_errors(
     cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
@@ -159,6 +159,7 @@ async def test_page_continues_on_another_node(cluster: BusySite, browser: Browse
         await expect(page.locator("[data-task]")).to_have_count(50)
 
 
+@pytest.mark.slow
 async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
         webapp(tmp_path, cluster.url) as (url, _),
@@ -177,6 +178,7 @@ async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_p
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_numbers_look_like_those_of_the_command_line(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     sizes = [0, 1, 999, 999.4, 999.5, 1000, 9994, 9995, 99_949, 99_950, 999_499, 999_500, 12_345_678, 1.5e12, 9e15]
     durations = {

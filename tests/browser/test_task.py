@@ -58,6 +58,7 @@ async def test_page_and_dialog_are_accessible_and_update_live(
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_page_shows_the_share_of_each_node(
     cluster: BusySite, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +131,7 @@ async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     row = cluster.state.tasks[cluster.ids("failed")[0]]
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:

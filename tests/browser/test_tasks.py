@@ -71,6 +71,7 @@ async def test_hostile_names_are_harmless(
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_keyboard(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=completed&sort=name")
@@ -189,6 +190,7 @@ async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tm
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=paused&sort=name")
@@ -201,6 +203,7 @@ async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, bro
         assert victim not in cluster.state.tasks
 
 
+@pytest.mark.slow
 async def test_rows_keep_their_places_while_some_are_selected(
     cluster: BusySite, browser: Browser, tmp_path: Path
 ) -> None:
@@ -243,6 +246,7 @@ async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path:
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/tasks?show=downloading")
@@ -281,6 +285,7 @@ async def test_actions_and_errors_fit_on_a_phone(cluster: BusySite, browser: Bro
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_empty_list_explains_how_to_add_downloads(browser: Browser, tmp_path: Path) -> None:
     async with (
         busy_site(nodes=2, tasks=0, running=True) as cluster,

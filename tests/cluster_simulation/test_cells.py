@@ -43,6 +43,7 @@ def test_cell(state: State, fault: Fault) -> None:
     assert ended == "done" or (state.name, fault.name) not in KEEPS_ITS_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", STORMS)
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.name)
 def test_every_cell_of_a_state_passes_with_random_faults(state: State, seed: int) -> None:

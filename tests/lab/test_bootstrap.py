@@ -37,6 +37,7 @@ async def test_ten_nodes_started_at_once_form_one_cluster(storm: int, lost: int)
         assert len(await lab.clusters()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storm", range(STORMS))
 async def test_single_node_clusters_merge_when_multicast_starts_late(storm: int) -> None:
     """After 20 s without multicast there are ten clusters. One is left within 10 s of the first packet."""

@@ -83,6 +83,7 @@ async def test_drained_node_hands_off_partial_downloads() -> None:
         await all_completed(lab, first, [refused])
 
 
+@pytest.mark.slow
 async def test_drained_node_may_finish_its_downloads() -> None:
     async with lan() as (lab, origin):
         first = lab.hosts[0]
@@ -92,6 +93,7 @@ async def test_drained_node_may_finish_its_downloads() -> None:
         assert await whole(lab, origin, task_id, "big", by=first, twice=0) is source
 
 
+@pytest.mark.slow
 async def test_user_moves_a_download() -> None:
     async with lan() as (lab, origin):
         first = lab.hosts[0]
@@ -121,6 +123,7 @@ async def test_source_dies_during_the_handoff() -> None:
         await tidy(lab, lab.hosts)
 
 
+@pytest.mark.slow
 async def test_target_dies_during_the_handoff() -> None:
     """The source still has the data, so the next attempt resumes from it."""
     async with lan() as (lab, origin):

@@ -34,6 +34,7 @@ async def one_in_each(lab: Lab, *hosts: Host) -> None:
     await lab.until(apart, "each has a cluster of its own", within=FORMED_WITHIN)
 
 
+@pytest.mark.slow
 async def test_merging_two_single_nodes_does_not_disturb_downloads() -> None:
     """Both have finished, running and pending tasks, so they stay separate until `merge`. Then every task exists once."""
     async with Lab(hosts=2) as lab:

@@ -382,6 +382,7 @@ async def test_leader_that_cannot_send_is_replaced(grown: Lab) -> None:
         assert _all_of(was.led) - {was.leader.name}, "the leader has changed"
 
 
+@pytest.mark.slow
 async def test_flapping_follower_does_not_disrupt_the_cluster(grown: Lab) -> None:
     """Ten disconnects in ten seconds cause at most one leader change, and every task completes."""
     lab = grown

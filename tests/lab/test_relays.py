@@ -58,6 +58,7 @@ async def uplinks() -> AsyncIterator[Uplinks]:
         yield Uplinks(lab, origin, lab.hosts[0], lab.hosts[1:])
 
 
+@pytest.mark.slow
 async def test_relays_help_only_while_they_may_and_count_their_bytes(uplinks: Uplinks) -> None:
     lab, origin, owner, (one, other) = uplinks
     task_id = await uplinks.start("big")

@@ -3,6 +3,7 @@
 from itertools import permutations
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -42,6 +43,7 @@ def rows(state: ClusterState) -> dict[str, Task]:
 three = st.tuples(histories, histories, histories)
 
 
+@pytest.mark.slow
 @given(histories, three)
 @settings(max_examples=100)
 def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], ...]) -> None:
@@ -78,6 +80,7 @@ def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step
     assert all(into.tasks[task_id].state is TaskState.COMPLETED for task_id in done - into.removed_ids.keys())
 
 
+@pytest.mark.slow
 @given(histories, three)
 def test_merging_two_tasks_is_commutative(common: list[Step], own: tuple[list[Step], ...]) -> None:
     first, second, third = (rows(state) for state in apart(common, *own))

@@ -43,6 +43,7 @@ def test_odd_tasks_give_the_same_state_on_every_python(
         pytest.skip(f"only one Python version to compare: {'; '.join(problems) or 'no other is installed'}")
 
 
+@pytest.mark.slow
 def test_incremental_index_equals_rebuilt_index(log: list[bytes]) -> None:
     state = ClusterState()
     for entry in log:

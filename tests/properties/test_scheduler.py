@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -297,6 +298,7 @@ def situations(draw: st.DrawFn) -> Situation:
     return Situation(state, draw(views_of(state)), author.now)
 
 
+@pytest.mark.slow
 @given(situations())
 @settings(max_examples=300)
 def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:

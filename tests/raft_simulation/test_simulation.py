@@ -68,6 +68,7 @@ def test_schedules_make_progress() -> None:
     assert all(known.get(what, 0) > 10 for what in wanted), ran.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["members", "shuffled"])
 def test_seed_is_reproducible(profile: str) -> None:
     first, again = (simulate("3", "--profile", profile, "--jobs", "1", "--traces") for _ in range(2))

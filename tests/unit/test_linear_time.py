@@ -30,7 +30,7 @@ def test_every_pattern_takes_linear_time() -> None:
     assert {f"{use.module}:{use.line}": slow for use in all_uses() if (slow := slow_input(use))} == {}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_every_parser_takes_linear_time() -> None:
     assert len(scanners()) > 20
     inputs = {name: mixtures(name.rpartition(".")[0], 40) for name in scanners()}

@@ -22,6 +22,7 @@ CHECKS = (
 )
 
 
+@pytest.mark.slow
 async def test_responses_match_the_openapi_description(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]

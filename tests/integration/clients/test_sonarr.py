@@ -54,6 +54,7 @@ def output_path(item: Status) -> str:
     return str(os.path.commonpath([file["path"] for file in item["files"]]))
 
 
+@pytest.mark.slow
 @also_with_shared_folder
 async def test_magnet_link_with_130_files_is_imported_whole(server: Server, tmp_path: Path) -> None:
     files = random_files((f"Show/Season {1 + n // 100}/E{n:03}.mkv" for n in range(130)), size=5000)

@@ -36,6 +36,7 @@ def content(number: int) -> bytes:
     return b"%06d" % number + rng.randbytes(rng.randrange(20_000, 100_000))
 
 
+@pytest.mark.slow
 async def test_small_files_survive_repeated_kills(tmp_path: Path) -> None:
     """Every file is published once, every task completes once, and nothing is left over. Only the two bad tasks fail."""
     log.info("the dice of this run", SMALL_FILES_SEED=SEED)

@@ -132,6 +132,7 @@ async def test_torrent_behind_a_url_resumes_after_a_restart(tmp_path: Path, type
         assert await asyncio.to_thread(files_in, node.downloads / "some") == {"disc.iso": content.read_bytes()}
 
 
+@pytest.mark.slow
 async def test_largest_uploads_run_on_any_node_and_survive_a_kill(tmp_path: Path) -> None:
     """aria2 has size limits of its own."""
     made = await asyncio.to_thread(make, tmp_path / "content")

@@ -126,6 +126,7 @@ async def test_reader_of_many_files_in_the_web_app_is_refused_alone(site: Site) 
     await until(is_served, "closed connections count no longer", timeout=30)
 
 
+@pytest.mark.slow
 async def test_reader_of_many_forwarded_files_is_refused_alone(site: Site) -> None:
     with Host("127.0.0.3") as greedy:
         statuses = await greedy.flood(400, site.other.port, f"/tasks/{site.task}/files/1", LAST_BYTE)
@@ -217,6 +218,7 @@ def paused_torrent(name: str, count: int, comment: str = "") -> dict[str, Any]:
     return {"torrent": base64.b64encode(torrent.encode()).decode(), "paused": True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["upload", "edit", "files", "xml"])
 async def test_client_cannot_take_all_threads(kind: str, tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster:
@@ -238,6 +240,7 @@ async def test_client_cannot_take_all_threads(kind: str, tmp_path: Path) -> None
         assert await node.stop() == 0
 
 
+@pytest.mark.slow
 async def test_requests_that_wait_for_a_thread_do_not_load_their_torrent(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster:
         [node], large = cluster.nodes, paused_torrent("large", 40_000, "a" * 10_000_000)
@@ -382,6 +385,7 @@ async def test_uploader_is_refused_alone(site: Site) -> None:
         assert await other.ask(site.app_port, "/ui/uploads", head, "POST") == 100
 
 
+@pytest.mark.slow
 async def test_huge_tasks_are_listed_on_several_pages(site: Site) -> None:
     node, ids = site.other, []
     for part in range(2):

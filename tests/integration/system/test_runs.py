@@ -13,6 +13,7 @@ async def selected_by(*arguments: str) -> set[str]:
     return {line for line in listed.splitlines() if line.startswith("tests/") and "::" in line}
 
 
+@pytest.mark.slow
 async def test_every_test_runs_in_ci_or_in_the_slow_run() -> None:
     every_test = await selected_by("tests")
     assert len(every_test) > 9000

@@ -66,6 +66,7 @@ async def test_run_downloads_from_this_machine_and_prints_each_line_once(tmp_pat
     assert len({frozenset(line.split()) for line in lines}) == len(lines), lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "exit_code"), [(SIGINT, 130), (SIGTERM, 143), (SIGHUP, 143)])
 async def test_interrupted_run_stops_its_node_and_says_only_that(
     tmp_path: Path, web: Origin, number: Signals, exit_code: int
