@@ -257,6 +257,10 @@ def with_links(spec: TaskSpec, urls: Sequence[str]) -> TaskSpec:
     return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=options)
 
 
+def without_login(url: str) -> str:
+    return _LOGIN.sub(r"\1", url)
+
+
 def with_login(url: str, login: str) -> str:
     """Return the link with this `user:password` in place of its own."""
     return _LOGIN.sub(r"\1", url).replace("//", f"//{login}@", 1)

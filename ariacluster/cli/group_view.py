@@ -1,4 +1,4 @@
-"""The files of a folder before it is added, and its changes since."""
+"""The files of a folder before it is added, and its changes since, and the state of each file."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -8,8 +8,12 @@ from rich.text import Text
 
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
 from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
+from ariacluster.protocol.resources import TaskFileResource
 from ariacluster.units import format_count, format_size, plural
+
+MISSING_ICON = Icon("!", "yellow")
 
 
 def listing_spinner(output: Output) -> AbstractContextManager[object]:
@@ -30,8 +34,8 @@ def preview_lines(preview: GroupPreview) -> list[Text]:
     if hidden := preview.file_count - sum(not entry.is_folder for entry in preview.tree):
         lines.append(Text(f"{'':>8}  … and {plural(hidden, 'more file')}", style="dim"))
     excluded = f" ({format_count(preview.excluded_count)} left out)" if preview.excluded_count else ""
-    node = "all nodes" if preview.deliver_to_name == "all" else preview.deliver_to_name
-    target = f"Folder: {preview.folder} on {node}."
+    nodes = "all nodes" if preview.deliver_to_name == "all" else ", ".join(preview.keepers)
+    target = f"Folder: {preview.folder} on {nodes}."
     if preview.free_bytes is not None and not preview.space_problem:
         fits = "" if preview.unsized_count else "The files fit: "
         target += f" {fits}{format_size(preview.free_bytes)} free."
@@ -55,13 +59,25 @@ def _tree_lines(tree: Sequence[TreeEntry]) -> Iterator[Text]:
         yield line
 
 
+def file_lines(files: Sequence[TaskFileResource]) -> list[Text]:
+    """Return a line for each file. The columns have fixed widths, so that the lines of several pages align."""
+    lines = []
+    for file in files:
+        icon = TASK_ICONS.get(file.status, MISSING_ICON)
+        size = format_size(file.length) if file.length or file.status == "completed" else ""
+        facts = [(f"{file.index:>7}  ", "dim"), (f"{icon.symbol} {plain(file.status):<11}", icon.style)]
+        line = Text.assemble(*facts, (f"{size:>9}  ", "dim"), plain(file.name))
+        lines.append(line.append(f"  {plain(file.error)}", style="red") if file.error else line)
+    return lines
+
+
 def note_renamed(output: Output, changes: Changes) -> None:
     if count := changes.renamed.count:
         paths = ", ".join(changes.renamed.paths) + (", …" if count > len(changes.renamed.paths) else "")
         output.say(f"Not all names on the server can be used. Renaming {plural(count, 'file')} to: {paths}")
 
 
-def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
+def change_lines(changes: Changes, *, replace: bool, new_keepers: Sequence[str] = ()) -> list[Text]:
     """Return a line for each file that differs from the source, then the totals."""
     lines: list[Text] = []
     totals = []
@@ -70,6 +86,7 @@ def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
         ("to retry", changes.retried, "cyan"),
         ("to replace" if replace else "changed", changes.changed, "yellow"),
         ("gone", changes.gone, "dim"),
+        ("left out", changes.dropped, "dim"),
     ):
         more = files.count - len(files.paths)
         paths = [*files.paths, f"… and {format_count(more)} more"] if more else files.paths
@@ -77,10 +94,13 @@ def change_lines(changes: Changes, *, replace: bool) -> list[Text]:
         if files.count:
             size = f" ({format_size(files.total_bytes)})" if files.total_bytes else ""
             totals.append(f"{format_count(files.count)} {label}{size}")
-    totals = [*(totals or ["Nothing new"]), f"{format_count(changes.unchanged_count)} unchanged"]
+    if not (totals or new_keepers):
+        totals.append("Nothing new")
+    totals.append(f"{format_count(changes.unchanged_count)} unchanged")
     unverified = plural(changes.unverified_count, "file")
     mixed = plural(changes.mixed_count, "file")
     notes = {
+        f"The folder also goes to {plain(', '.join(new_keepers))}. Nodes that have it keep it.": new_keepers,
         f"The server gives no checksum or date for {unverified}, so a change may go unnoticed.": changes.unverified_count,
         "Changed files keep their old content. Use --replace to download them again.": changes.changed.count
         and not replace,

@@ -36,6 +36,7 @@ SMOOTHING = 0.25
 """Weight of the newest speed in the average used for the time left: single values fluctuate too much."""
 
 MIN_NAME, MIN_BAR, MAX_BAR = 12, 8, 32
+MIN_GROUP_NAME = 4
 FINISHED_NAME, FINISHED_NODE = 60, 20
 """Maximum width of the name and of the node (with its spacing) in the line of a finished task."""
 
@@ -189,7 +190,7 @@ def finished_lines(task: TaskResource, width: int) -> list[Text]:
         took = units.format_duration((task.updated_at - task.created_at).total_seconds())
         facts = f"  {units.format_size(task.total_bytes):>7}  {took:>11}"
         name_width = min(FINISHED_NAME, max(MIN_NAME, width - len(facts) - FINISHED_NODE))
-        name = elide(title(task), name_width)
+        name = _fitting_title(task, name_width)
         line = Text.assemble(
             (f"{icon.symbol} ", icon.style), name + " " * (name_width - cell_len(name)), (facts, "dim")
         )
@@ -207,14 +208,16 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
     widths = _number_widths(tasks, width, gap)
     names = max([cell_len(plain(title(task))) for task in tasks], default=MIN_NAME)
     left = max(MIN_NAME, _space_for_name_and_bar(width, widths, gap))
-    name_width = max(MIN_NAME, min(names, left - max(MIN_BAR, left * 2 // 5)))
+    # The title of a group has its count of files, which says more than a longer bar.
+    min_bar = MIN_BAR if any(task.group for task in tasks) else max(MIN_BAR, left * 2 // 5)
+    name_width = max(MIN_NAME, min(names, left - min_bar))
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
         icon = TASK_ICONS.get(
             "delivering" if task.delivering and task.status == "completed" else task.status, UNKNOWN_ICON
         )
-        name = elide(title(task), name_width)
+        name = _fitting_title(task, name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
         if task.status == "downloading":
@@ -233,6 +236,14 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
         line.truncate(width - 1)
         lines.append(line)
     return lines
+
+
+def _fitting_title(task: TaskResource, width: int) -> str:
+    """Return the title in `width` cells. If possible, shorten only the name of a group, and keep its count of files."""
+    count = title(task).removeprefix(task.name)
+    if width - len(count) < MIN_GROUP_NAME:
+        return elide(title(task), width)
+    return elide(task.name, width - len(count)) + count
 
 
 def _number_widths(tasks: Sequence[TaskResource], width: int, gap: str) -> dict[str, int]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ariacluster import units
-from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
+from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.domain.task import UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
@@ -83,11 +83,8 @@ SearchOption = Annotated[
     str | None,
     typer.Option("--search", "-s", metavar="TEXT", help="Only tasks with this text in name or link."),
 ]
-GroupOption = Annotated[
-    str | None,
-    typer.Option(
-        "--group", metavar="GROUP", help="The files of this group, by name or id.", autocompletion=complete_tasks
-    ),
+ExcludeOption = Annotated[
+    list[str] | None, typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.")
 ]
 WatchOption = Annotated[
     bool,
@@ -118,23 +115,19 @@ def states_of(values: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(states))
 
 
-def filter_of(
-    state: list[str] | None, node: str | None, tag: list[str] | None, search: str | None, group: str | None = None
-) -> TaskFilter:
+def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, search: str | None) -> TaskFilter:
     """Return the filter of these options. A blank one is an error: an unset shell variable must not select all tasks."""
     tags = [one for value in tag or [] for one in value.split(",")]
-    given = [("--node", node), ("--search", search), ("--group", group), *(("--tag", one) for one in tags)]
+    given = [("--node", node), ("--search", search), *(("--tag", one) for one in tags)]
     for option, value in given:
         if value is not None and not value.strip():
             raise typer.BadParameter("It is empty. Give a value, or leave the option out.", param_hint=option)
-    return TaskFilter(status=states_of(state or []), node=node, tag=tags, q=search or "", group=group or "")
+    return TaskFilter(status=states_of(state or []), node=node, tag=tags, q=search or "")
 
 
 def describe_filter(matching: TaskFilter) -> str:
     """Return the filter in words, e.g. `failed, on nas`; empty if it matches all tasks."""
-    words = [f"in group {matching.group}"] if matching.group else []
-    if matching.status:
-        words.append(" or ".join(matching.status))
+    words = [" or ".join(matching.status)] if matching.status else []
     if matching.node:
         words.append(f"on {matching.node}")
     words.extend(f"tag {tag}" for tag in matching.tag)

@@ -4,7 +4,6 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Literal
 
 from msgspec.structs import replace
 
@@ -16,9 +15,6 @@ from ariacluster.protocol.resources import TaskResource
 
 MAX_CANDIDATES = 5
 """Tasks that the error for an ambiguous name lists."""
-
-Purpose = Literal["read_files", "discard", "other"]
-"""The use of a task that is selected by its name."""
 
 _RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
 
@@ -43,8 +39,10 @@ def read_references(arguments: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(refs))
 
 
-async def resolve_name(client: NodeClient, ref: str, purpose: Purpose = "other") -> str:
-    """Return the id of the task with this name, or `ref` if there is none. Raises `Conflict` if it could mean several."""
+async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = False) -> str:
+    """Return the id of the task with this name, or `ref` if there is none. Raises `Conflict` if it could mean several.
+
+    `needs_files`: prefer the tasks that have files or will get them."""
     name = ref.removesuffix("/")
     # A server may choose a name, which must not stand in for the id of a removed task.
     if not name or re.fullmatch("[0-9a-fA-F]{16}", ref):
@@ -53,7 +51,7 @@ async def resolve_name(client: NodeClient, ref: str, purpose: Purpose = "other")
     found, count = page.tasks, page.total
     if not found:
         return ref
-    if purpose == "read_files" and count == len(found):
+    if needs_files and count == len(found):
         found = [task for task in found if not (task.has_lost_files or task.status in ("failed", "canceled"))] or found
         count = len(found)
     if count == 1 and re.fullmatch("[0-9a-fA-F]+", ref):  # it may be the start of an id, too
@@ -63,16 +61,12 @@ async def resolve_name(client: NodeClient, ref: str, purpose: Purpose = "other")
     if count > 1:
         candidates = ", ".join([*map(describe_task, found), *(["…"] if count > len(found) else [])])
         raise Conflict(f"{ref!r} matches {count:,} downloads. Use an id instead: {candidates}")
-    [task] = found
-    # `ls` doesn't show the files of groups, so the user may mean a download that is gone, such as another config.json.
-    if purpose == "discard" and task.parent:
-        raise Conflict(f"{ref!r} is a file in the group {task.parent.name}. If you mean it, use its id: {task.id}")
-    return task.id
+    return found[0].id
 
 
-async def find_task(client: NodeClient, ref: str, purpose: Purpose = "other") -> TaskResource:
+async def find_task(client: NodeClient, ref: str, *, needs_files: bool = False) -> TaskResource:
     """Return a task by its name, its id, or the first digits of that."""
-    return await client.task(await resolve_name(client, ref, purpose))
+    return await client.task(await resolve_name(client, ref, needs_files=needs_files))
 
 
 def describe_task(task: TaskResource) -> str:

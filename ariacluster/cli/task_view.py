@@ -250,9 +250,8 @@ def next_steps(task: TaskResource) -> list[str]:
     """Return the commands that may repair a failed task, each with its purpose."""
     if task.group and task.status == "failed" and task.group.files_by_status.get("failed"):
         return [
-            f"see why: ariacluster task ls --status failed --group {task.id}",
+            f"see why: ariacluster group show {task.id} --status failed",
             f"try these files again: ariacluster task retry {task.id}",
-            f"or do without them: ariacluster task rm --status failed --group {task.id}",
         ]
     if task.login_host:
         hosts = shlex.join(task.hosts_to_trust)
@@ -302,12 +301,11 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         facts.extend((label if i == 0 else "", Text(plain(url))) for i, url in enumerate(urls))
     options = [
         *(_group_facts(task.group) if task.group else [("file name", task.out)]),
-        ("group", f"{task.parent.name} ({task.parent.id})" if task.parent else None),
         ("folder", task.dir),
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
         ("only on", task.node),
-        ("deliver to", task.deliver_to_name or task.deliver_to),
+        ("deliver to", None if task.group else task.deliver_to_name or task.deliver_to),
         ("copies", str(task.copies or "")),
         ("reuses", task.source),
         ("needs tags", format_pairs(task.tags)),
@@ -317,7 +315,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("source", f"a {task.document} file" if task.document else None),
         ("info hash", task.info_hash),
         ("secrets", ", ".join(task.secrets)),
-        ("attempts", f"at most {task.max_attempts}" if task.attempt and not task.group else None),
+        ("attempts", f"at most {task.max_attempts}" if task.attempt else None),
         ("added", _format_time(task.created_at, now)),
         ("changed", _format_time(task.updated_at, now)),
         ("cluster", UNSYNCED if task.unsynced else None),
@@ -337,13 +335,10 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
 
 
 def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
+    counts = (f"{units.format_count(count)} {state}" for state, count in group.files_by_status.items())
     return [
-        (
-            "files",
-            ", ".join(
-                f"{units.format_count(count)} {state}" for state, count in group.files_by_status.items() if count
-            ),
-        ),
+        ("files", ", ".join(counts)),
+        ("kept on", ", ".join(keeper.name for keeper in group.keepers)),
         ("revision", group.revision),
         ("include", shlex.join(group.include)),
         ("exclude", shlex.join(group.exclude)),

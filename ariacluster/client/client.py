@@ -214,7 +214,7 @@ class NodeClient:
         return await self._patient().send("POST", fill_path(routes.GROUP_SYNC, group_id), request, GroupResult)
 
     def _patient(self) -> Transport:
-        """For requests that may take minutes: listings, and actions on a task that may be a group of 100,000 files."""
+        """For requests that may take minutes: listings, and actions on a task that may have a million files."""
         transport = copy.copy(self._transport)
         transport.is_patient = True
         return transport
@@ -400,7 +400,6 @@ class NodeClient:
             tags=matching.tag,
             q=matching.q,
             name=matching.name,
-            group=matching.group,
             files={"file_type": matching.file_type, "min_size": matching.min_size, "stored_on": matching.stored_on},
             sort=sort,
             limit=limit,
@@ -414,7 +413,6 @@ class NodeClient:
         tags: Iterable[str] = (),
         q: str = "",
         name: str = "",
-        group: str = "",
         files: Mapping[str, str | int] | None = None,
         sort: str = "",
         offset: int = 0,
@@ -425,7 +423,7 @@ class NodeClient:
 
         `next_page`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`; `-KEY` reverses it.
         `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
-        `name`, `group`: see `TaskFilter`.
+        `name`: see `TaskFilter`.
         """
         query = _query(
             limit=limit and min(limit, routes.MAX_LIMIT),
@@ -434,7 +432,6 @@ class NodeClient:
             tag=",".join(tags),
             q=q,
             name=name,
-            group=group,
             sort=sort,
         )
         query |= {name: str(value) for name, value in {**(files or {}), "offset": offset}.items() if value}
@@ -444,10 +441,10 @@ class NodeClient:
         return TaskPage(tasks, total, self._transport.next_page(response))
 
     async def each_task(
-        self, *, states: Iterable[str] = (), node: str = "", tags: Iterable[str] = (), q: str = "", group: str = ""
+        self, *, states: Iterable[str] = (), node: str = "", tags: Iterable[str] = (), q: str = ""
     ) -> AsyncIterator[TaskResource]:
         """Yield all matching tasks, requested page by page."""
-        page = await self.page(states=states, node=node, tags=tags, q=q, group=group, limit=routes.MAX_LIMIT)
+        page = await self.page(states=states, node=node, tags=tags, q=q, limit=routes.MAX_LIMIT)
         while True:
             for task in page.tasks:
                 yield task
@@ -468,9 +465,24 @@ class NodeClient:
                 found |= {task.id: task for task in page.tasks}
         return found
 
-    async def files(self, ref: str) -> TaskFilesResource:
-        """List the files of a task, and the node that has them."""
-        return await self._transport.read(fill_path(routes.TASK_FILES, ref), TaskFilesResource)
+    async def files(self, ref: str, *, after: int = 0, limit: int | None = None, status: str = "") -> TaskFilesResource:
+        """Return one page of the files of a task, and the node that has them.
+
+        `after`: the `next_after` of the previous page. `status`: one of `FILE_STATES`. With a status, a page may be empty
+        although more follow."""
+        query = _query(after=after or None, limit=limit, status=status)
+        response = await self._transport.call("GET", fill_path(routes.TASK_FILES, ref), query=query)
+        return self._transport.decode(response, TaskFilesResource)
+
+    async def file_pages(
+        self, ref: str, *, limit: int | None = None, status: str = ""
+    ) -> AsyncIterator[TaskFilesResource]:
+        """Yield all pages of `files`, at least one. `limit` applies to each page."""
+        after: int | None = 0
+        while after is not None:
+            page = await self.files(ref, after=after, limit=limit, status=status)
+            yield page
+            after = page.next_after
 
     def open_file(
         self,

@@ -56,5 +56,12 @@ def file_type(task: Task) -> str | None:
     """Return the type of the largest file, one of `FILE_TYPES`; None until the task has files."""
     if task.result is None:
         return None
+    if task.listing:
+        return task.listing.file_type
     _, path = max(((file.length, file.path) for file in task.result.files), default=(0, ""))
+    return type_of(path)
+
+
+def type_of(path: str) -> str:
+    """Return one of `FILE_TYPES`."""
     return _TYPE_BY_EXTENSION.get(path.rpartition(".")[2].lower(), "other")

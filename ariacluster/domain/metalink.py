@@ -16,8 +16,8 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.task_validation import SCHEMES
 from ariacluster.domain.torrent import MAX_PATH_CHARS
-from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster.messages import message
+from ariacluster.xml_chunks import parse_in_chunks
 
 V4 = "urn:ietf:params:xml:ns:metalink"
 V3 = "http://www.metalinker.org/"

@@ -12,19 +12,27 @@ from functools import lru_cache
 from itertools import accumulate
 from operator import xor
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task import GroupSpec, Selection
 
 MAX_CHARS = 16_000
 """Limit of all patterns together, because they are stored in one task."""
+
+MAX_SELECTIONS = 16
+"""Each path of a listing is compared with all of them."""
 
 _TOKEN = re.compile(r"\[!?+.[^]]{0,100}]|.", re.DOTALL)
 _RANGE = re.compile(r"(.)(?:-(.))?", re.DOTALL)
 _SPECIAL = re.compile(r"[*?[]")
 
 
-def check(patterns: Iterable[str]) -> None:
-    """Raise `InvalidInput` if the patterns are too long."""
-    if len(" ".join(patterns)) > MAX_CHARS:
+def check(group: GroupSpec) -> None:
+    """Raise `InvalidInput` if the patterns of a group are too long."""
+    selections = selections_of(group)
+    patterns = (pattern for selection in selections for pattern in (*selection.include, *selection.exclude))
+    if len(selections) > MAX_SELECTIONS or len(" ".join(patterns)) > MAX_CHARS:
         raise InvalidInput("group.many_patterns", chars=MAX_CHARS, field="include")
 
 
@@ -79,7 +87,55 @@ def _index_sets(sets: dict[str, int]) -> tuple[list[int], list[int]]:
     return bounds, list(accumulate((flips[bound] for bound in bounds), xor))
 
 
-def selector(include: Collection[str], exclude: Iterable[str]) -> Callable[[str], bool]:
+def selector(include: Collection[str], exclude: Collection[str]) -> Callable[[str], bool]:
     """Return a function that tells whether a path is included, which all are by default, and not excluded."""
+    if not (include or exclude):
+        return lambda _: True
     is_included, is_excluded = matcher(include), matcher(exclude)
     return lambda path: (not include or is_included(path)) and not is_excluded(path)
+
+
+def selections_of(group: GroupSpec) -> list[Selection]:
+    """Return the selections of a group. It has the files that any of them selects."""
+    return [Selection(group.include, group.exclude), *group.earlier]
+
+
+def group_selector(group: GroupSpec) -> Callable[[str], bool]:
+    """Return a function that tells whether a path belongs to a group."""
+    selectors = [selector(selection.include, selection.exclude) for selection in selections_of(group)]
+    if len(selectors) == 1:
+        return selectors[0]
+    return lambda path: any(is_selected(path) for is_selected in selectors)
+
+
+def extended(group: GroupSpec, added: Selection) -> GroupSpec:
+    """Return the group with the files of a further request. The request's `exclude` applies to the earlier ones, too."""
+    include, earlier = added.include, []
+    for old in selections_of(excluding(group, added.exclude)):
+        if set(old.exclude) == set(added.exclude):
+            include = _joined(old.include, include) if old.include and include else ()
+        else:
+            earlier.append(old)
+    merged = Selection(include, added.exclude)
+    needed = tuple(old for old in earlier if not _contains(merged, old))
+    return replace(group, include=include, exclude=added.exclude, earlier=needed)
+
+
+def excluding(group: GroupSpec, patterns: Collection[str]) -> GroupSpec:
+    """Return the group without the files that match."""
+    earlier = tuple(Selection(old.include, _joined(old.exclude, patterns)) for old in group.earlier)
+    return replace(group, exclude=_joined(group.exclude, patterns), earlier=earlier)
+
+
+def covers(wide: GroupSpec, narrow: GroupSpec) -> bool:
+    """Return whether the patterns alone show that one group selects all files of another."""
+    return all(any(_contains(outer, inner) for outer in selections_of(wide)) for inner in selections_of(narrow))
+
+
+def _contains(outer: Selection, inner: Selection) -> bool:
+    includes_all = not outer.include or (bool(inner.include) and set(inner.include) <= set(outer.include))
+    return includes_all and set(outer.exclude) <= set(inner.exclude)
+
+
+def _joined(first: Iterable[str], second: Iterable[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((*first, *second)))

@@ -130,6 +130,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     hf_endpoint: Annotated[
         str, Setting("address of a Hugging Face mirror; empty: the node's HF_ENDPOINT, or huggingface.co", "text")
     ] = ""
+    keep_finished: Annotated[
+        int, Setting("finished downloads that stay in the list; the oldest are removed, but not their files; 0: all")
+    ] = 10_000
     rpc_options: dict[str, str] = {}
     """aria2 options that RPC clients have set for all downloads that they add. Their secrets are encrypted."""
     slow_mode_until: int = 0

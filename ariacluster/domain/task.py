@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
 
 MAX_DOCUMENT = 15 * 1024 * 1024
@@ -121,7 +122,7 @@ TRANSITIONS: dict[str, Transition] = {
     "redownload": Transition(
         DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
     ),
-    "replace": Transition(frozenset(TaskState), P, "a user synced its group, and the file has changed on the server"),
+    "sync": Transition(frozenset(TaskState), P, "a user synced a group, or asked for it on another node"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(
@@ -161,6 +162,13 @@ class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_
     out: str = ""
 
 
+class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The files of a folder that match `include` (all if it is empty), but not `exclude`. See `path_patterns`."""
+
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+
+
 class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """Where a group has its files from. `source`: the kind of server, such as `index` or `huggingface`; empty for a list of
     links. `include`, `exclude`: see `path_patterns`. `revision`: the commit of its latest listing, if the source has one."""
@@ -168,7 +176,11 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     source: str = ""
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
+    earlier: tuple[Selection, ...] = ()
+    """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`.
+    Each of them excludes at least as much as `exclude`."""
     revision: str = ""
+    listing: StoredListing = StoredListing()
 
 
 class Listed(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
@@ -206,12 +218,10 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     """True if an aria2 client has added the task."""
     client_paths: ClientPaths | None = None
     group: GroupSpec | None = None
-    """Makes the task a group, which has a task for each file instead of a download. `urls` is then the link of the folder, or
-    empty; `out` is the folder's name in `dir`; and new files inherit the other fields."""
-    parent: str = ""
-    """The id of the group that this file belongs to."""
+    """Makes the task a group: one download with many files. `urls` is then the link of the folder, or empty for a named list,
+    and `out` is the folder's name in `dir`."""
     listed: Listed | None = None
-    """Set if the file comes from a listing. It is then saved as it is, under exactly the name `out`."""
+    """Set in the request for one file of a group, which is saved as it is. No task has it."""
 
     @property
     def path(self) -> str:
@@ -270,7 +280,10 @@ class FileEntry(msgspec.Struct, frozen=True, gc=False):
 class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The files that the attempt number `attempt` has downloaded. `files` lists at most `MAX_FILES` of them, with the paths
     that they have if no disk objects; `file_count` counts all. `manifest`: the id of their full description, which lies in
-    each folder that has a copy. A dry run has no files and no copies, and `total_bytes` is the size on the server."""
+    each folder that has a copy. A dry run has no files and no copies, and `total_bytes` is the size on the server.
+
+    The manifest of a group has the id of its task, and its `attempt` is the last one that has downloaded a file.
+    """
 
     total_bytes: int
     file_count: int
@@ -280,12 +293,16 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
 
 
 class CopyState(StrEnum):
-    """State of a copy. `DAMAGED`: files are missing or changed. `AWAY`: their disk is not mounted or can't be read."""
+    """State of a copy."""
 
     WANTED = "wanted"
+    PARTIAL = "partial"
+    """The folder may have any files of a group, also outdated ones. This takes the place of `WANTED` for groups."""
     STORED = "stored"
     DAMAGED = "damaged"
+    """Files are missing or changed."""
     AWAY = "away"
+    """Their disk is not mounted or can't be read."""
     DROPPING = "dropping"
 
 
@@ -326,11 +343,6 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     arrived_at: int = 0
     changed_at: int = 0
 
-    @property
-    def is_temporary(self) -> bool:
-        """True if the copy is surplus, or is the downloader's and only waits for its delivery to `deliver_to`."""
-        return self.surplus or (self.original and not (self.delivered or self.job or self.arrived_at))
-
 
 class Seeding(IntEnum):
     """The state of a torrent's upload on the node that has downloaded it."""
@@ -345,6 +357,10 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     completed: int
     pieces: bytes = b""
+    completed_files: int = 0
+    """The files of a group that are in the download folder."""
+    failed_files: int = 0
+    """The files of a group that the attempt has given up."""
 
 
 MAX_BITFIELD_BYTES = 4096
@@ -416,23 +432,14 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     kept_manifests: tuple[str, ...] = ()
     """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
     outdated_attempt: int = 0
-    """The attempts up to this one have downloaded a version of the file that a user wants replaced; see `ReplaceFile`."""
-    expected_files: int = 0
-    """The number of tasks that a group must have to be complete; 0 while it is open, see `OpenGroup`."""
-    is_confirmed: bool = False
-    """A group's target has had all its files at once, see `ConfirmGroup`. Afterwards the user may take them away."""
+    """The attempts up to this one began before the group's latest sync, so they can't complete it."""
     created_at: int
     updated_at: int
 
     @property
-    def is_group(self) -> bool:
-        """True for a group. Its `state` and `size` follow from its files, and it has no node, result or copies."""
-        return self.spec.group is not None
-
-    @property
-    def group_id(self) -> str:
-        """The id of the group that it is or belongs to; else empty."""
-        return self.id if self.spec.group else self.spec.parent
+    def listing(self) -> StoredListing | None:
+        """The listing of a group; None for other tasks."""
+        return self.spec.group.listing if self.spec.group else None
 
     @property
     def assigned_to(self) -> str | None:

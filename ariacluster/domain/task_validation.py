@@ -58,7 +58,7 @@ DOCUMENTS = (".torrent", *METALINKS)
 
 _HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
-_PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?:[/?#][!-~]*)?")
+_PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?::(?:[1-9][0-9]{0,3}|[1-5][0-9]{4}))?(?:[/?#][!-~]*)?")
 """Fast path: most links match this and need no further checks."""
 
 _TASK_ID = re.compile(r"[0-9a-f]{16}")
@@ -159,7 +159,8 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
     if not _TASK_ID.fullmatch(task_id):
         raise InvalidInput("input.task_id", field="id")
     if spec.document is None:
-        _urls(spec.urls)
+        if spec.urls or not spec.group:  # The links of a named list are in its listing.
+            _urls(spec.urls)
     elif spec.document.kind not in ("torrent", "metalink") or not _SHA256.fullmatch(spec.document.digest):
         raise InvalidInput("input.document", field="document")
     if spec.out is not None:

@@ -41,11 +41,13 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 class SyncRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `POST /groups/{id}/sync`. `replace`: download changed files again. `dry_run`: only report the changes.
-    `force`: add files that don't fit."""
+    `force`: add files that don't fit. `exclude`: patterns for files that the group no longer needs; none is deleted. A list of
+    links has no source, so it can only be synchronized with `exclude`."""
 
     replace: bool = False
     dry_run: bool = False
     force: bool = False
+    exclude: list[str] = []
 
 
 class Paths(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,6 +73,8 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     unchanged_count: int = 0
     unverified_count: int = 0
     mixed_count: int = 0
+    dropped: Paths = Paths()
+    """Files that were not downloaded and leave the group, because they are excluded or gone from the source."""
 
 
 class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,6 +104,8 @@ class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
     excluded_count: int = 0
     tree: list[TreeEntry]
     deliver_to_name: str = ""
+    keepers: list[str] = []
+    """The names of all nodes that will get the files."""
     free_bytes: int | None = None
     space_problem: str = ""
     space_problem_code: str = ""
@@ -113,6 +119,8 @@ class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskResource
     created: bool = False
+    new_keepers: list[str] = []
+    """The names of the nodes that the request has added to the keepers of an existing group."""
     space_problem: str = ""
     space_problem_code: str = ""
     space_problem_values: Values = {}

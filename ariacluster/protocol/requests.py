@@ -87,9 +87,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Selects tasks that match all given fields. `q`: part of the name or a link, ignoring case. `tag`: `KEY=VALUE` or
-    `KEY`. `file_type`, `min_size` and `stored_on` (a node that has the files) select completed tasks. A group counts as one
-    task, unless `group` is its id, which selects among its files, or `*`, which puts the files of all groups in their place.
-    `name`: the exact name; like `ids`, it also finds the files of groups."""
+    `KEY`. `file_type`, `min_size` and `stored_on` (a node that has the files) select completed tasks.
+    `name`: the exact name."""
 
     ids: list[str] = []
     status: list[str] = []
@@ -100,7 +99,6 @@ class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     file_type: str = ""
     min_size: Limit = 0
     stored_on: str = ""
-    group: str = ""
 
 
 class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -143,14 +143,19 @@ class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a group. `unsized_count`: those that `total_bytes` lacks.
-    `source`: the kind of server, empty for a list of links. `revision`: the commit of the latest listing, if any."""
+    """The files of a group. `GET /tasks/{id}/files` has the state of each."""
 
     file_count: int
     files_by_status: dict[str, int]
+    """The numbers of `completed`, `failed` and `pending` files; none of them is 0."""
+    keepers: list[NamedId] = []
+    """The nodes that must have all files. Of those that share a download folder, one is named."""
     unsized_count: int = 0
+    """Files whose size `total_bytes` lacks."""
     source: str = ""
+    """The kind of server; empty for a list of links."""
     revision: str = ""
+    """The commit of the latest listing, if any."""
     include: list[str] = []
     exclude: list[str] = []
 
@@ -186,7 +191,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
 
     `group`: set if the task is a group; its progress is that of all its files, or of their delivery while it is `delivering`.
-    Its `locations` have the whole folder. `parent`: the group that this file belongs to.
+    Its `locations` have the whole folder.
     """
 
     id: str
@@ -226,6 +231,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     copies: Copies | None = None
     locations: list[LocationResource] = []
     damaged: list[LocationResource] = []
+    partial: list[LocationResource] = []
+    """The nodes that have the finished files of a group that is not downloaded yet. Their `status` is `partial`."""
     transfers: list[TransferResource] = []
     stored_bytes: int = 0
     file_type: str | None = None
@@ -249,7 +256,6 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     reason_values: Values = {}
     unsynced: bool = False
     group: GroupResource | None = None
-    parent: NamedId | None = None
     worker_id: str | None = None
 
     @property
@@ -336,6 +342,9 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     uploaded: int = 0
 
 
+FILE_STATES = ("pending", "downloading", "completed", "failed", "missing")
+
+
 class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
     """A file of a task. `index`: as in `GET /tasks/{id}/files/{index}`, from 1. `path`: relative to the download folder;
     `name`: relative to the task's `dir`. `available`: bytes from the start that are there now."""
@@ -345,11 +354,17 @@ class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     length: int
     available: int
+    status: str = "completed"
+    """One of `FILE_STATES`. A file that is `missing` was downloaded, but has been deleted or changed on this node since."""
+    error: str = ""
+    """Why the file has failed or is missing."""
+    error_code: str = ""
+    error_values: Values = {}
 
 
 class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):
     """`GET /tasks/{id}/files`. `node`: the node that has the files, null if there are none yet. `folder`: its download
-    folder. `files` lists as many of `file_count` files as fit into a response; at most 100 while the node is offline.
+    folder. `files` is one page of the `file_count` files; at most 100 of a torrent while the node is offline.
     `complete`: the download has ended."""
 
     id: str
@@ -362,6 +377,8 @@ class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):
     file_count: int = 0
     total_bytes: int = 0
     files: list[TaskFileResource] = []
+    next_after: int | None = None
+    """The parameter `after` for the next page; null on the last one."""
 
 
 class ShareResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -35,6 +35,7 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.gateway.small_files import HttpSmallFiles
 from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
@@ -284,6 +285,7 @@ class Node:
             peer_tls=self._peer_tls,
             discovery=discovery if settings.mdns else None,
             lister=SourceLister(self._network, self._clock),
+            small_files=HttpSmallFiles(self._network, self._clock, self._balancer).open,
             origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._cluster_key,

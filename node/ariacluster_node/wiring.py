@@ -52,15 +52,15 @@ from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
 from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.copy_scheduler import CopyScheduler
-from ariacluster_node.files.group_completion import GroupCompletion
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.uplinks import UplinkBalancer
-from ariacluster_node.groups.planning import Planner
+from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
@@ -81,7 +81,8 @@ from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.contents import TaskContents
-from ariacluster_node.tasks.group_actions import GroupActions
+from ariacluster_node.tasks.file_pages import FilePages
+from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
@@ -91,6 +92,7 @@ from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.group_downloads import GroupDownloads
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.heartbeats import Heartbeats
@@ -119,6 +121,7 @@ class Adapters:
     discovery: Discovery | None
     origin_probe: OriginProbe
     lister: Lister
+    small_files: SmallFileClients
     notification_sender: NotificationSender
     cluster_key: Callable[[], bytes | None]
     """Returns None until the node has joined a cluster."""
@@ -161,7 +164,7 @@ class Wiring:
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
         incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
-        arrivals = Arrivals(self.settings, self.replica, self.adapters.stored_files, self.adapters.clock)
+        arrivals = Arrivals(self.settings, self.replica, self.adapters.stored_files, self.listings, self.adapters.clock)
         return [self.event_hub.run, self.counters.run, incidents.run, arrivals.run, self.home_networks.run]
 
     def cluster_services(self) -> list[Service]:
@@ -175,14 +178,13 @@ class Wiring:
             self.lost_node_monitor.run,
             self.heartbeats.run,
             self.documents.run,
-            self.groups.run,
             self.usage.run,
             self.notifications.run,
         ]
         return (
             services
             if self.settings.witness
-            else [*services, self.worker.run, self.copy_keeper.run, self.group_completion.run]
+            else [*services, self.worker.run, self.group_downloads.run, self.copy_keeper.run]
         )
 
     def create_app(self, guard: RequestGuard | None = None) -> web.Application:
@@ -205,9 +207,11 @@ class Wiring:
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
         context = WorkerContext(
             replica=replica,
-            downloader=adapters.downloader,
+            downloader=self.group_downloads,
             storage=storage,
-            aria2=Aria2State(adapters.downloader, now, self.credentials, self.documents, local_servers, self.bandwidth),
+            aria2=Aria2State(
+                self.group_downloads, now, self.credentials, self.documents, local_servers, self.bandwidth
+            ),
             staging=StagingIndex(storage, now),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
             checks=BackgroundChecks(origin_probe, storage, local_servers),
@@ -301,13 +305,17 @@ class Wiring:
         self.copy_keeper = CopyKeeper(
             replica, adapters.stored_files, adapters.peer_client, self.bandwidth, clock, settings.node_timeout
         )
+        self.listings = Listings(self.documents)
+        self.group_downloads = GroupDownloads(
+            adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
+        )
         self.worker = self.create_worker()
         self.heartbeats = Heartbeats(
             replica,
             self.node_status,
             self.local_node,
             self.worker,
-            adapters.downloader,
+            self.group_downloads,
             adapters.create_machine(settings.data_folder if settings.witness else settings.download_folder),
             adapters.peer_client,
             clock,
@@ -343,17 +351,15 @@ class Wiring:
             replica,
             self.cluster_status,
             self.node_status,
-            adapters.downloader,
+            self.group_downloads,
             adapters.stored_files,
             self.copy_keeper,
             peer_client,
         )
-        group_actions = GroupActions(replica, self.submissions, self.task_files.refresh_group)
-        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, group_actions, clock)
-        task_index = TaskIndex(replica, node_status, task_actions.group_speeds, clock)
-        task_query = TaskQuery(replica, task_actions, node_actions, task_index, clock)
-        self.group_completion = GroupCompletion(replica, self.task_files)
+        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
+        task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
+        task_query = TaskQuery(replica, task_actions, node_actions, task_index, self.contents, clock)
         self.groups = Groups(
             replica=replica,
             local_node=local_node,
@@ -362,7 +368,10 @@ class Wiring:
             submissions=self.submissions,
             task_actions=task_actions,
             lister=adapters.lister,
-            planner=Planner(replica, self.submissions, self.credentials, self.task_files, adapters.origin_probe),
+            listings=self.listings,
+            downloaded=DownloadedFiles(replica, self.listings, self.task_files),
+            origin_probe=adapters.origin_probe,
+            clock=clock,
             localhost_links=localhost_links,
             default_hub=os.environ.get("HF_ENDPOINT", ""),
         )
@@ -389,7 +398,10 @@ class Wiring:
             task_query=task_query,
             submissions=self.submissions,
             bulk_actions=BulkActions(replica, task_query, task_actions, node_actions),
-            live_details=LiveDetails(replica, task_actions, adapters.downloader, peer_client, self.contents),
+            file_pages=FilePages(
+                replica, self.cluster_status, self.task_files, self.listings, self.group_downloads, peer_client
+            ),
+            live_details=LiveDetails(replica, task_actions, self.group_downloads, peer_client, self.contents),
             leadership=LeadershipTransfer(replica, local_node, node_actions, peer_client),
         )
         self.event_hub = EventHub(replica, node_status, local_node, self.cluster_status, task_actions, history)

@@ -22,6 +22,12 @@ from tests.support.servers.hub import TOKEN, hub
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
+HUGE_BYTES = 10**13
+"""About the largest size that a listing may name."""
+
+GONE = "gone"
+"""The content of a file that is listed, but not found."""
+
 
 class Server(NamedTuple):
     """Serves `files` by path, with index pages like those of nginx. `sizes` overrides what those say."""
@@ -37,7 +43,9 @@ async def server() -> AsyncIterator[Server]:
     sizes: dict[str, int] = {}
 
     async def serve(request: web.Request) -> web.Response:
-        if (path := request.match_info["path"]) in files:
+        if files.get(path := request.match_info["path"]) == GONE:
+            raise web.HTTPNotFound
+        if path in files:
             return web.Response(text=files[path], content_type="text/html" if path.endswith("/") else None)
         entries = {}
         for file in [file for file in files if file.startswith(path)]:
@@ -75,7 +83,7 @@ def button(within: Page | Locator, name: str) -> Locator:
     return within.get_by_role("button", name=name, exact=True)
 
 
-async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server: Server) -> None:
+async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server: Server, node: Node) -> None:
     server.files.update({f"album/{name}": "old" for name in ("a.txt", "cd/[1].txt", "cd/1.txt", "x.log")})
     page = await watched.open("/tasks?add=")
     dialog = page.locator("dialog")
@@ -83,12 +91,15 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     await page.get_by_label("[1].txt").uncheck()
     await page.get_by_label("Exclude").fill("*.log")
     await expect(dialog).to_contain_text("2 of 3 · 6 B")
+    await expect(dialog).to_contain_text(f"album on {node.name}")
     assert await watched.violations() == []
     await button(page, "Add folder").click()
     await page.locator(".ac-status-completed", has_text="2 files").get_by_role("link", name="album", exact=True).click()
-    await page.get_by_role("link", name="a.txt").first.click()
-    await page.locator(".ac-back", has_text="album").click()
-    await expect(page.locator("[data-task]")).to_have_count(2)
+    await expect(page.locator(".ac-group-files li")).to_have_count(2)
+    await expect(page.locator(".ac-facts > div", has_text="Kept on")).to_contain_text(node.name)
+    async with page.expect_download() as download:
+        await page.get_by_role("link", name="a.txt", exact=True).click()
+    assert Path(await (await download.value).path()).read_text() == "old"
 
     server.files.update({"album/a.txt": "changed", "album/b.txt": "new"})
     await button(page, "Sync").click()
@@ -123,7 +134,7 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
 
 async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:
     server.files.update({"big/huge": "", "big/small": "a", "page/": "<h1>Welcome</h1>"})
-    server.sizes["big/huge"] = 10**13
+    server.sizes["big/huge"] = HUGE_BYTES
     page = await watched.open("/tasks?add=")
     await page.locator("[name=text]").fill(f"{server.url}big/")
     await expect(page.locator("dialog .ac-warning")).to_contain_text("The files need")
@@ -141,7 +152,7 @@ async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, se
 async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, server: Server, node: Node) -> None:
     server.files["grown/small"] = "a"
     await node.post(routes.GROUPS, {"url": f"{server.url}grown/", "defaults": {"paused": True}})
-    server.files["grown/huge"], server.sizes["grown/huge"] = "", 10**13
+    server.files["grown/huge"], server.sizes["grown/huge"] = "", HUGE_BYTES
     page = await watched.open("/tasks/grown")
     await button(page, "Sync").click()
     await button(page, "Add anyway").click()
@@ -160,12 +171,14 @@ async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, serve
     await page.locator(".ac-status-paused", has_text="0 of 52 files").get_by_role("link", name="parts").click()
     await expect(page.locator(".ac-task-actions .ac-button")).to_have_text(["Resume", "Edit"])
     await button(page, "Next page").click()
-    await expect(page.locator("[data-task]")).to_have_count(2)
-    await page.locator(".ac-th input").check()
-    await page.locator(".ac-all").click()
-    await button(page.locator(".ac-bulk"), "Cancel").click()
+    await expect(page.locator(".ac-group-files li")).to_have_count(2)
+    await expect(page.locator(".ac-pager")).to_contain_text("51–52 of 52")
+    await page.get_by_label("Search files").fill("PART-7")
+    await expect(page.locator(".ac-file-name")).to_have_text(["part-7"])
+    await page.locator(".ac-task-actions [aria-haspopup]").click()
+    await page.get_by_role("menuitem", name="Cancel").click()
     await page.locator("dialog [type=submit]").click()
-    await expect(page.locator(".ac-filter", has_text="Canceled")).to_contain_text("52")
+    await expect(page.locator(".ac-task-top")).to_contain_text("Canceled")
     await page.locator(".ac-back").click()
     await expect(page.locator(f"[data-task='{other['id']}']")).to_contain_text("Paused")
 
@@ -176,4 +189,24 @@ async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, ser
     page = await watched.open(f"/tasks/{task['id']}")
     await button(page, "Add as folder").click()
     await button(page, "Add folder").click()
-    await expect(page.locator(".ac-status-completed")).to_contain_text("a.txt")
+    await expect(page.locator(".ac-group-files .ac-file", has_text="Completed")).to_contain_text("a.txt")
+
+
+async def test_group_is_completed_without_its_failed_file(watched: Watched, server: Server, node: Node) -> None:
+    server.files.update({"holes/[1].txt": GONE, "holes/1.txt": "good"})
+    await node.post(routes.GROUPS, {"url": f"{server.url}holes/"})
+    page = await watched.open("/tasks/holes")
+    files = page.locator(".ac-group-files li")
+    await page.locator(".ac-filter", has_text="Failed").click()
+    await expect(files).to_have_text([re.compile(r"\[1].txt.*404")])
+    await expect(page.locator(".ac-task-error button")).to_have_text(["Retry", "Complete without the failed files"])
+    await button(page, "Complete without the failed files").click()
+    await button(page, "Exclude files").click()
+    await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
+    await page.locator(".ac-filter", has_text="All").click()
+    await expect(page.locator(".ac-file-name")).to_have_text(["1.txt"])
+
+    await button(page, "Share: 1.txt").click()
+    await button(page, "Create link").click()
+    link = await page.locator(".ac-link-field a").inner_text()
+    assert await (await page.request.get(link)).text() == "good"

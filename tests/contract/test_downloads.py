@@ -441,3 +441,29 @@ async def test_batch_has_one_result_per_task(bench: Bench) -> None:
     assert bench.published() == {"f": b"22"}
     assert await bench.folders.open_all([]) == await bench.folders.publish_all([]) == []
     assert await bench.folders.discard_all([]) == []
+
+
+async def test_file_of_a_group_is_resumed_or_discarded_on_its_own(bench: Bench) -> None:
+    data = await bench.folders.open(A, discard_existing=True)
+    assert await bench.folders.open_file(A, "1", discard_existing=False) == data / "1"
+    resumable = {"1/film", "1/film.aria2", "2/song", "2/song.aria2"}
+    for path in (*resumable, "1/unresumable"):
+        await bench.put(A, path, control_file(1, have=(0,)) if path.endswith(".aria2") else b"x")
+    await bench.folders.open_file(A, "1", discard_existing=False)
+    assert bench.staged_files(A) == resumable
+    await bench.folders.open(A, discard_existing=False)
+    await bench.folders.open_file(A, "1", discard_existing=True)
+    assert bench.staged_files(A) == {"2/song", "2/song.aria2"}
+
+
+async def test_finished_file_of_a_group_is_kept_for_later_attempts(bench: Bench) -> None:
+    await bench.put(A, "1/film")
+    assert await bench.folders.finish_file(A, "1", None) is None
+    kept = await bench.folders.finish_file(A, "1", "film")
+    assert kept is not None and bench.staged_files(A) == set()
+    with pytest.raises(Unavailable):
+        await bench.folders.finish_file(A, "2", "missing")
+    await bench.folders.open(A, discard_existing=False)
+    assert await bench.folders.finish_file(A, "1", None) == kept
+    await bench.folders.open(A, discard_existing=True)
+    assert await bench.folders.finish_file(A, "1", None) is None

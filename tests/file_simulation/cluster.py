@@ -16,13 +16,14 @@ from ariacluster_node.aria2.interface import Detail, DetailFile, Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import COMMAND_VERSION, Proposal
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.storage.interface import Listing, StagedFile
+from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest, StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
 from ariacluster_node.system.peer_address_check import PeerAddresses
@@ -30,15 +31,16 @@ from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
-from tests.support.fakes.lister import FakeLister
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.peer_client import FakePeerClient
 from tests.support.fakes.site import WELCOME, identity_of
+from tests.support.fakes.small_files import FakeSmallFiles
 
 from .disks import CHECK_S, Disks, Folder
 from .loop import EPOCH_S, Process
+from .origin import Origin
 
 T = TypeVar("T")
 
@@ -51,10 +53,13 @@ VALIDATOR, MODIFIED_NS = '"v1"', (EPOCH_S - 1000) * 10**9 + 1
 class Cluster(FakeCluster):
     """The log and the network. `truth`: the state after all commits. `damage`: the part of the pieces that arrive damaged."""
 
-    def __init__(self, rng: random.Random, disks: Disks, on_commit: Callable[[Proposal, ApplyResult], None]) -> None:
+    def __init__(
+        self, rng: random.Random, disks: Disks, origin: Origin, on_commit: Callable[[Proposal, ApplyResult], None]
+    ) -> None:
         super().__init__()
         self.rng = rng
         self.disks = disks
+        self.origin = origin
         self.truth = ClusterState()
         self.machines: dict[str, Machine] = {}
         self.probes: dict[str, Probe | None] = {}
@@ -137,7 +142,8 @@ class Node(Wiring):
             peer_tls=PeerTls(identity_of("unused")),
             peer_addresses=PeerAddresses(),
             discovery=None,
-            lister=FakeLister(),
+            lister=machine.cluster.origin.lister,
+            small_files=FakeSmallFiles(machine.cluster.origin.small_files).open,
             origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
@@ -165,8 +171,15 @@ class Node(Wiring):
     async def run(self) -> None:
         await self.adapters.downloader.start()
         await self.consensus.start()
-        services = (self.task_scheduler, self.copy_scheduler, self.lost_node_monitor, self.heartbeats, self.worker)
-        for service in (*(one.run for one in services), self.copy_keeper.run, self.local_node.register):
+        services: tuple[Any, ...] = (
+            self.task_scheduler,
+            self.copy_scheduler,
+            self.lost_node_monitor,
+            self.heartbeats,
+            self.worker,
+        )
+        services += (self.copy_keeper, self.group_downloads, self.documents)
+        for service in (*(one.run for one in services), self.local_node.register):
             self.process.spawn(keep_running(service))
 
     def _on_kill(self) -> None:
@@ -230,7 +243,7 @@ class _Peers(FakePeerClient):
         super().__init__()
         self._machine, self._cluster = machine, machine.cluster
 
-    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
         async def answer(node: Node) -> TaskFilesResource:
             return await node.task_files.list_files(node.task_actions.find(task_id), forwarded=True)
 
@@ -248,11 +261,31 @@ class _Peers(FakePeerClient):
 
     async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         data = await self._request(api_address, lambda node: node.transfer_server.read(ref, number, offset, length))
-        self._cluster.active_at = time.time()
+        if ref.task_id not in self._cluster.truth.groups:  # A group keeps trying a file whose name the user has taken.
+            self._cluster.active_at = time.time()
         return data[::-1] if self._cluster.rng.random() < self._cluster.damage else data
 
     async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
         return await self._request(api_address, lambda node: node.transfer_server.digests(ref, number, first))
+
+    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+        async def answer(node: Node) -> Rows:
+            if request.proof_in:
+                self._cluster.disks.prove(node.machine.folder, request.task, CHECK_S)
+            return await node.task_files.own_rows(request)
+
+        return await self._request(api_address, answer)
+
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
+        files = await self._request(api_address, lambda node: node.task_files.small_files(request))
+        is_damaged = self._cluster.rng.random() < self._cluster.damage
+        return {number: data[::-1] if is_damaged else data for number, data in files.items()}
+
+    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+        await self._request(api_address, lambda node: node.documents.accept(digest, data))
+
+    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+        return await self._request(api_address, lambda node: node.documents.read(digest))
 
     async def _request(self, api_address: str, answer: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         node = await self._call("", api_address)
@@ -289,17 +322,27 @@ class _Downloader(FakeDownloader):
     def __init__(self, cluster: Cluster, process: Process) -> None:
         super().__init__()
         self._rng, self._wishes = cluster.rng, cluster.disks.wishes
+        self._origin = cluster.origin
+        self._files: dict[str, dict[str, bytes]] = {}
         self.on_add: Callable[[Job], Any] = lambda job: process.spawn(self._download(job))
 
     async def detail(self, gid: str) -> Detail | None:
         if (download := self._downloads.get(gid)) is None or not download.completed:
             return None
-        files = self._wishes[gid].files
+        files = self._files[gid]
         listed = (DetailFile(name, name, len(data), 0, True, available=len(data) // 2) for name, data in files.items())
         return Detail(files=tuple(listed))
 
     async def _download(self, job: Job) -> None:
-        files = self._wishes[job.gid].files
+        if not job.group_id:
+            files = self._wishes[job.gid].files
+        elif isinstance(answer := self._origin.answer(job.urls[0]), GatewayError):
+            if self.jobs.get(job.gid) is job:
+                self.refuse(job.gid, answer)
+            return
+        else:
+            files = {job.out or "": answer}
+        self._files[job.gid] = files
         total = sum(map(len, files.values()))
         for divisor in (2, 1):
             await asyncio.sleep(self._rng.choice((0.05, 0.3, 2.0)))

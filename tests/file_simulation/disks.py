@@ -30,7 +30,7 @@ ARRIVAL_S, CHECK_S = 10, 60
 USB = "usb"
 """The place of a second disk in each folder."""
 
-_TASK_ID = re.compile(r"/([0-9a-f]{16})(?=/)")
+TASK_ID = re.compile(r"/([0-9a-f]{16})(?=/)")
 
 
 @dataclass
@@ -193,7 +193,7 @@ class Disks:
     def _on_moved(self, source: str, target: Path) -> None:
         for path in _visible_files(target) if self._place_of(target) else ():
             folder, name = self._place_of(path) or (self.folders[0], "")
-            task_id, content = _TASK_ID.findall(source)[-1], path.read_bytes()
+            task_id, content = TASK_ID.findall(source)[-1], path.read_bytes()
             wish = self.wishes[task_id]
             self._note(f"publishes {folder.name}/{name} of {task_id}")
             self.on_event()

@@ -72,7 +72,7 @@ MUTATIONS = {
     ),
     "path-ownership": Mutation(
         Manifests.files_of,
-        "if is_taken",
+        "if has_lost_path",
         "if False",
         "the last copy was deleted|too few copies|is not",
         "add add rest delete_file delete_file add rest",

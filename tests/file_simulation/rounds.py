@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ariacluster.domain.task import FINAL, CopyState, TaskState
+from ariacluster.domain.task import FINAL, CopyState, Task, TaskState
 from ariacluster_node.state.commands import Proposal, Remove, ReportCopy
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage import download_folder
@@ -21,6 +21,7 @@ from . import checks
 from .cluster import Cluster, Machine
 from .disks import ARRIVAL_S, BLOCK_BYTES, USB, Disks, Folder
 from .loop import VirtualLoop
+from .origin import Origin
 from .steps import Steps, probes
 from .timeline import Broken, Timeline
 
@@ -49,6 +50,7 @@ class Round(Timeline):
         self._steps, self._script = steps, script
         self._rng = random.Random(seed)
         super().__init__(seed, VirtualLoop(random.Random(self._rng.random())))
+        self._origin = Origin()
         self._asked_at: dict[tuple[str, str], float] = {}
         """When the job of a copy has last changed, by task and marker."""
 
@@ -61,12 +63,15 @@ class Round(Timeline):
             asyncio.Runner(loop_factory=lambda: self._loop) as runner,
         ):
             folders = [Folder(Path(top).resolve() / name) for name in "ABCD"[: self._rng.choice((2, 3, 3, 4))]]
-            self._disks = Disks(folders, self.note, self.fail)
-            self._cluster = Cluster(random.Random(self._rng.random()), self._disks, self._on_commit)
+            self._disks = self._new_disks(folders)
+            self._cluster = Cluster(random.Random(self._rng.random()), self._disks, self._origin, self._on_commit)
             self._simulate(patch)
             runner.run(self._play_until_broken())
         if self._broken.done():
             raise Broken(f"seed {self.seed}: {self._broken.result()}")
+
+    def _new_disks(self, folders: list[Folder]) -> Disks:
+        return Disks(folders, self.note, self.fail)
 
     async def _play_until_broken(self) -> None:
         playing = asyncio.create_task(self._play())
@@ -79,12 +84,21 @@ class Round(Timeline):
         await asyncio.sleep(1)
 
     async def _play(self) -> None:
+        cluster = self._cluster
+        await self._play_and_heal(steps := Steps(cluster, self._rng, self.note, self.fail))
+        for problem in checks.when_settled(cluster):
+            self.fail(problem)
+        await steps.verify_all()
+        await self._settle(quiet_s=3)
+        for problem in checks.when_verified(cluster):
+            self.fail(problem)
+
+    async def _play_and_heal(self, steps: Steps) -> None:
         cluster, folders = self._cluster, self._disks.folders
         shared = self._rng.choices(folders, k=max(3 - len(folders), self._rng.randrange(2)))
         for name, folder in zip("abcde", [*folders, *shared], strict=False):
             cluster.machines[name] = Machine(cluster, name, folder, {"disk": "big"} if name in "bc" else {})
         cluster.probes = probes()
-        steps = Steps(cluster, self._rng, self.note, self.fail)
         self.note(", ".join(f"{machine.name} has {machine.folder.name}" for machine in cluster.machines.values()))
         steps.heal()
         await asyncio.sleep(1)
@@ -95,20 +109,17 @@ class Round(Timeline):
         hangs = [one.node.process.hangs_until for one in cluster.machines.values() if one.node]
         await asyncio.sleep(max(hangs) - self._loop.time())
         await self._settle()
-        for problem in checks.when_settled(cluster):
-            self.fail(problem)
-        await steps.verify_all()
-        await self._settle(quiet_s=3)
-        for problem in checks.when_verified(cluster):
-            self.fail(problem)
 
     async def _settle(self, quiet_s: float = QUIET_S) -> None:
         self._cluster.active_at = began = time.time()
         tasks = self._cluster.truth.tasks.values()
-        while time.time() < self._cluster.active_at + quiet_s or not all(t.result or t.state in FINAL for t in tasks):
+        while time.time() < self._cluster.active_at + quiet_s or not all(map(self._is_at_rest, tasks)):
             if time.time() - began > MAX_SETTLING_S:
                 self.fail("the cluster does not settle")
             await asyncio.sleep(1)
+
+    def _is_at_rest(self, task: Task) -> bool:
+        return bool(task.result) or task.state in FINAL
 
     def _on_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
         self._disks.on_event()
@@ -119,6 +130,10 @@ class Round(Timeline):
             )
             if isinstance(command, Remove) and command.data and outcome is None:
                 self._disks.wishes[command.task].is_deleted = True
+        self._judge_commit(proposal, applied)
+
+    def _judge_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
+        for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
             if isinstance(command, ReportCopy) and command.arrived and outcome is None:
                 self._on_arrived(self._cluster.machines[proposal.node[0]].folder, command)
         for before, after in applied.changes:

@@ -5,7 +5,7 @@ import os
 import random
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import cycle, islice
@@ -51,6 +51,8 @@ class Steps:
     """Each step returns at once. Requests run in the background, and faults end by themselves. `rng` is not the one for
     delays, so that a seed keeps most of its steps when the node changes."""
 
+    weights: Mapping[str, float] = REQUESTS | CHANGES | FAULTS | WAITS
+
     def __init__(
         self, cluster: Cluster, rng: random.Random, note: Callable[[str], None], fail: Callable[[str], None]
     ) -> None:
@@ -65,7 +67,7 @@ class Steps:
     async def run(self, count: int, script: Sequence[str]) -> None:
         """Run random steps, or repeat those of the `script` with random arguments."""
         # Each round leaves some kinds of steps out, so that the others meet more often (swarm testing).
-        weights = {name: n for name, n in (REQUESTS | CHANGES | FAULTS | WAITS).items() if self._rng.random() < 0.7}
+        weights = {name: n for name, n in self.weights.items() if self._rng.random() < 0.7}
         names = ["add", *self._rng.choices(["add", *weights], [2, *weights.values()], k=count)]
         if not script and self._rng.random() < 0.5:  # a short story, told many times
             waits = self._rng.choices(("arrival", "rest", "event", "event"), k=4)

@@ -1,5 +1,6 @@
 """Record the fixtures of this version with a real, locked node: `python -m tests.formats.record`
 
+`--again` replaces those of a version that has not been released yet.
 `node.tar.gz` has its data folder and its download folder. The keys and passwords in it protect nothing else.
 """
 
@@ -39,13 +40,16 @@ main()
 
 
 @asynccontextmanager
-async def serving_files() -> AsyncIterator[Origin]:
+async def serving_files(port: int = ORIGIN_PORT) -> AsyncIterator[Origin]:
     """Run the server of the recorded links."""
     origin = Origin()
-    await origin.open(ORIGIN_PORT)
+    await origin.open(port)
     for name, content in FILES.items():
         origin.put(f"/{name}", content)
-    origin.put("/folder/", b'<title>Index of /folder/</title><a href="a">a</a><a href="b">b</a>', "text/html")
+    for folder in ("folder", "unfinished"):
+        page = f'<title>Index of /{folder}/</title><a href="a">a</a><a href="b">b</a>'
+        origin.put(f"/{folder}/", page.encode(), "text/html")
+    origin.put("/unfinished/a", b"a")
     try:
         yield origin
     finally:
@@ -65,7 +69,7 @@ async def running(node: Node, **env: str) -> AsyncIterator[None]:
 
 
 async def _add_tasks(node: Node, origin: Origin, folder: str) -> None:
-    """Leave a task in each state that lasts, a group, and a removed task."""
+    """Leave a task in each state that lasts, a completed and a failed group, and a removed task."""
 
     async def add(url: str, **fields: Any) -> Any:
         return await ask(node, "POST", "/tasks", {"url": url, "dir": folder, "force": True, **fields})
@@ -74,6 +78,9 @@ async def _add_tasks(node: Node, origin: Origin, folder: str) -> None:
     await completed(node, await add(origin.url("/grüße.txt"), deliver_to=node.name))
     group = await ask(node, "POST", "/groups", {"url": origin.url("/folder/"), "defaults": {"dir": folder}})
     await completed(node, group["task"])
+    defaults = {"dir": folder, "max_attempts": 1}
+    group = await ask(node, "POST", "/groups", {"url": origin.url("/unfinished/"), "defaults": defaults})
+    await task_when(node, group["task"], lambda task: task["status"] == "failed", "one of its files fails")
     await task_when(
         node, await add(origin.url("/missing"), max_attempts=1), lambda t: t["status"] == "failed", "it fails"
     )
@@ -101,10 +108,12 @@ async def record(work: Path, target: Path) -> None:
             await _add_tasks(node, origin, "log")
         async with running(node):  # again, so that the responses have only what the disk has
             [latest] = await ask(node, "GET", "/history?limit=1")
-            paths = ("/tasks", "/settings", f"/history?before={latest['seq'] + 1}")
+            paths = ["/tasks", "/settings", f"/history?before={latest['seq'] + 1}"]
+            groups = [task for task in await ask(node, "GET", "/tasks") if task["group"]]
+            paths += [f"/tasks/{group['id']}/files" for group in groups]
             responses = {path: await ask(node, "GET", path) for path in paths}
     assert any(node.data.rglob("snapshot-*"))
-    target.mkdir()
+    target.mkdir(exist_ok=True)
     with tarfile.open(target / "node.tar.gz", "w:gz") as archive:
         for folder in (node.data, node.downloads):
             archive.add(folder, folder.relative_to(work))
@@ -113,7 +122,7 @@ async def record(work: Path, target: Path) -> None:
 
 
 if __name__ == "__main__":
-    if (FIXTURES / __version__).exists():
-        sys.exit(f"{FIXTURES / __version__} exists. Raise the version first.")
+    if (FIXTURES / __version__).exists() and sys.argv[1:] != ["--again"]:
+        sys.exit(f"{FIXTURES / __version__} exists. Raise the version first, or use --again if it is not released.")
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(record(Path(folder), FIXTURES / __version__))

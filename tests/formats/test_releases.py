@@ -8,9 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from ariacluster_node.doctor.this_machine import evaluate_data, inspect_data
+from ariacluster_node.main import ExitCode
 from tests.formats import schemas
 from tests.formats.record import FILES, FIXTURES, running, serving_files
-from tests.integration.files.steps import ask, completed, task_when
+from tests.integration.files.steps import ask, completed, task_when, user_files
 from tests.support import locked
 from tests.support.nodes import Node
 
@@ -22,6 +24,37 @@ SENTENCES = {"reason", "text", "message", "error_message"}
 
 def without_sentences(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if name not in SENTENCES}
+
+
+def extract(path: Path, work: Path) -> None:
+    with tarfile.open(path) as archive:
+        archive.extraction_filter = lambda member, _: member
+        archive.extractall(work)
+
+
+def all_files(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.integration
+async def test_older_data_folder_is_refused_unchanged_and_the_advice_works(tmp_path: Path) -> None:
+    """It is from before the first release, when each file of a group was a task."""
+    extract(FIXTURES / "data-folder-v4.tar.gz", tmp_path)
+    node = Node("nas", tmp_path, "fixture")
+    before, downloaded = all_files(node.data) | all_files(node.downloads), user_files(node.downloads)
+    [finding] = evaluate_data(await inspect_data(node.data), "fixture")
+    assert (finding.state, finding.advice) == ("problem", "")
+    assert "is from an older Aria Cluster, so rename it and start again" in finding.message
+    await node.start("--no-mdns")
+    assert await node.process.wait() == ExitCode.INVALID_CONFIG
+    assert (await node.process.text()).count(finding.message) == 1
+    assert all_files(node.data) | all_files(node.downloads) == before
+
+    node.data.rename(tmp_path / "renamed")
+    async with serving_files(port=0) as origin, running(node):
+        group = await ask(node, "POST", "/groups", {"url": origin.url("/folder/"), "defaults": {"dir": "log"}})
+        await completed(node, group["task"])
+    assert user_files(node.downloads) == downloaded
 
 
 def test_formats_and_api_have_only_grown() -> None:
@@ -41,9 +74,7 @@ async def test_node_continues_with_the_folders_of_each_release(tmp_path: Path) -
 
 async def continue_with(release: Path, work: Path, *, has_index: bool) -> None:
     """Start a node on the recorded folders. Without its index of the manifests, it has to read their journal."""
-    with tarfile.open(release / "node.tar.gz") as archive:
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(work)
+    extract(release / "node.tar.gz", work)
     recorded = json.loads((release / "api.json").read_text().replace("$WORK", str(work)), object_hook=without_sentences)
     tasks = recorded["responses"]["/tasks"]
     node = Node("nas", work, "fixture")
@@ -62,6 +93,12 @@ async def continue_with(release: Path, work: Path, *, has_index: bool) -> None:
             await completed(node, task)
             ranges = [headers.get("Range", "").partition("-")[0] for headers in origin.seen.pop("/partial.bin")]
             assert any(int(start.removeprefix("bytes=") or 0) >= 2**20 for start in ranges), "it started over"
+        origin.put("/unfinished/b", b"b")
+        for task in (task for task in tasks if task["name"] == "unfinished"):
+            await ask(node, "POST", f"/tasks/{task['id']}/retry")
+            await completed(node, task)
+            assert user_files(node.downloads / task["dir"] / "unfinished") == {"a": b"a", "b": b"b"}
+        assert not origin.seen.get("/unfinished/a"), "it started over"
         for folder in ("snapshot", "log"):
             assert {name: (node.downloads / folder / name).read_bytes() for name in FILES} == FILES
 

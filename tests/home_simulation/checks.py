@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.state_machine import apply
 
+from .group_checks import GroupChecks
 from .machine import SLOTS, HomeNode, Machine
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ class Checks:
 
     def __init__(self, home: "Round") -> None:
         self._home = home
+        self.groups = GroupChecks(home)
         self.truth = ClusterState()
         self.voters: set[str] = set()
         self.submitted: dict[str, Machine] = {}
@@ -53,8 +55,18 @@ class Checks:
         for before, after in applied.changes:
             if after:
                 self._owners[after.id].add(after.assigned_to)
-            if before and after and before.state is TaskState.COMPLETED is not after.state:
+            if after and after.listing:  # A sync or a further keeper makes it run again.
+                self._on_group_changed(before, after)
+            elif before and after and before.state is TaskState.COMPLETED is not after.state:
                 self._home.fail(f"a completed task is {after.state} again: {after.id}")
+
+    def _on_group_changed(self, before: Task | None, after: Task) -> None:
+        self._home.group_ids.add(after.id)
+        copies = [f"{copy.folder} {copy.state} {copy.job.name} surplus={copy.surplus}" for copy in after.copies]
+        self._home.note(f"{after.id} is {after.state}: {copies}")
+        if after.state is TaskState.COMPLETED and not (before and before.state is TaskState.COMPLETED):
+            for problem in self.groups.when_completed(after):
+                self._home.fail(problem)
 
     def on_status(self, machine: Machine, status: Status) -> None:
         if not status.leads:
@@ -86,12 +98,14 @@ class Checks:
 
     def every_second(self) -> None:
         waited_s, self._waited_s = self._waited_s, {}
+        self.groups.every_second()
         for machine in self._home.machines.values():
             if not machine.is_up or (node := machine.node) is None:
                 continue
             tasks, active = node.wiring.replica.state.tasks, node.downloader.active()
+            active += [one.id for one in tasks.values() if one.listing and one.assigned_to == machine.id]
             for one in tasks.values():
-                if one.state is TaskState.COMPLETED:
+                if one.state is TaskState.COMPLETED and not one.listing:
                     self._completed[node].add(one.id)
                 elif one.id in self._completed[node]:
                     self._home.fail(f"a completed task is {one.state} again: {one.id}")
@@ -135,6 +149,7 @@ class Checks:
                 yield f"a pause is lost: {task_id}"
             elif not self._home.long_downloads:
                 yield f"{task_id} is stuck as {task.state}"
+        yield from self.groups.when_healed()
         wanted = 1 if len(machines) < 3 else 3 if len(machines) < 5 else 5
         if len(self.voters) != wanted:
             yield f"there are {len(self.voters)} voters instead of {wanted}"

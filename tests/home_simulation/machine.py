@@ -28,11 +28,11 @@ from ariacluster_node.wiring import Adapters, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file
 from tests.support.fakes.downloader import FakeDownloader
-from tests.support.fakes.lister import FakeLister
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.site import WELCOME, identity_of
+from tests.support.fakes.small_files import FakeSmallFiles
 from tests.support.raft.certificates import certificates_of
 from tests.support.raft.power import Killed, PowerDisk
 
@@ -43,6 +43,9 @@ if TYPE_CHECKING:
     from .rounds import Round
 
 SLOTS, PIECES, PIECE_BYTES, NODE_TIMEOUT_S = 3, 4, 1024, 12.0
+
+GROUP_FILE_S = 2
+"""The time that a large file of a group takes."""
 
 INHIBIT_S = 5
 """logind delays a suspend for at most this long."""
@@ -156,7 +159,8 @@ class HomeNode(Node):
             peer_tls=PeerTls(identity_of(machine.id)),
             peer_addresses=self._peer_addresses,
             discovery=None,
-            lister=FakeLister(),
+            lister=self.home.origin.lister,
+            small_files=FakeSmallFiles(self.home.origin.small_files).open,
             origin_probe=FakeOriginProbe(),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
@@ -270,10 +274,22 @@ class _Downloader(FakeDownloader):
     def __init__(self, node: HomeNode) -> None:
         super().__init__(slots=SLOTS)
         self._node = node
-        self.on_add: Callable[[Job], Any] = lambda job: node.process.spawn(self._download(job))
+        self.on_add: Callable[[Job], Any] = self._begin
 
     def active(self) -> list[str]:
         return [gid for gid, download in self._downloads.items() if download.status == "active"]
+
+    def _begin(self, job: Job) -> None:
+        self._node.process.spawn(self._download_for_group(job) if job.group_id else self._download(job))
+
+    async def _download_for_group(self, job: Job) -> None:
+        content = self._node.home.origin.answer(job.urls[0])
+        assert isinstance(content, bytes)
+        await asyncio.sleep(GROUP_FILE_S)
+        if self.jobs.get(job.gid) is job and self._node.process.is_alive:
+            (job.folder / job.gid).write_bytes(content)
+            self._set(job.gid, files=(StagedFile(job.gid, job.gid),))
+            self.complete(job.gid, len(content))
 
     async def _download(self, job: Job) -> None:
         home, machine, total = self._node.home, self._node.machine, PIECES * PIECE_BYTES

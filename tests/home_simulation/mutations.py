@@ -5,9 +5,9 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.standalone.local_changes import LocalTable, _local_commands, hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalTable, _local_commands, _with_sync, hand_over_commands
 from ariacluster_node.standalone.service import Standalone
-from ariacluster_node.state import cluster_commands
+from ariacluster_node.state import cluster_commands, keepers
 from ariacluster_node.worker.worker import Worker
 from tests.file_simulation.mutations import Mutation
 
@@ -82,6 +82,20 @@ MUTATIONS = {
         "False",
         "a removed task is back",
         "ss add add add add cut:b remove:a remove:a remove:a wait pause:b pause:b pause:b",
+    ),
+    "sync-alone": Mutation(
+        _with_sync,
+        "own.listing.listed_at > known.listing.listed_at",
+        "False",
+        "a sync is lost",
+        "sl add_group:b wait cut:b wait add_group:a update:b wait",
+    ),
+    "sleeping-keeper": Mutation(
+        keepers.reopened,
+        "copy.folder in keeping or not copy.surplus",
+        "copy.folder in keeping and folders[copy.folder].takes_files",
+        "a keeper has lost files",
+        "sl add_group:a wait add_group:b wait suspend:b update:a wait",
     ),
     "staging-waits-for-journal": Mutation(
         Worker._refresh_folders,

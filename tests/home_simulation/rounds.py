@@ -4,23 +4,28 @@ import asyncio
 import os
 import random
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from contextvars import Context
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pysyncobj.syncobj
 import pytest
 
-from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
+from ariacluster.domain.errors import AriaClusterError, Conflict, TaskNotFound, UnknownOutcome
 from ariacluster.domain.task import TaskState
+from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node import node as node_module
 from ariacluster_node.raft import consensus, thread
 from ariacluster_node.system import logind
+from tests.file_simulation.origin import MODEL, Origin, link_of
+from tests.file_simulation.origin import SIZES as FILE_SIZES
 from tests.file_simulation.timeline import Broken, Timeline
 
 from .checks import Checks
+from .group_checks import Wish
 from .loop import SleepingLoop, run_unless_asleep
 from .machine import HomeNode, InlineRaftThread, Machine, current_node, watch_sleep
 from .network import Sockets
@@ -32,6 +37,7 @@ SIZES = (1, 2, 2, 2, 3, 3, 3, 4, 4, 5, 6, 7)
 STEPS = {
     "add": 8, "pause": 3, "resume": 2, "remove": 2, "start": 6, "stop": 2, "suspend": 2, "sleep": 2, "crash": 2,
     "freeze": 1, "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
+    "add_group": 2, "update": 2,
 }  # fmt: skip
 """The methods of `Round` that a seed chooses from, with their weights."""
 
@@ -59,6 +65,8 @@ class Round(Timeline):
         self.machines: dict[str, Machine] = {}
         self.long_downloads: set[str] = set()
         """These can't finish until everything has healed, so that a lost pause or lost bytes show."""
+        self.origin = Origin()
+        self.group_ids: set[str] = set()
         self.checks = Checks(self)
         self._victims: dict[str, Machine] = {}
         """The machines that crash at the next commit of a kind."""
@@ -91,6 +99,15 @@ class Round(Timeline):
         if self._rng.random() < 0.6:
             self.long_downloads.add(task_id)
         await self._request(machine, "add", task_id)
+
+    async def add_group(self, machine: Machine) -> None:
+        await self._send(machine, self._ask_for_group(machine.running, ""))
+
+    async def update(self, machine: Machine) -> None:
+        """Change the source, and sync a group."""
+        if groups := list(machine.running.wiring.replica.state.groups):
+            self.origin.change(self._rng.sample(list(FILE_SIZES), 3))
+            await self._send(machine, self._ask_for_group(machine.running, self._rng.choice(groups)))
 
     async def pause(self, machine: Machine) -> None:
         await self._change(machine, "pause", set(TaskState) - {TaskState.PAUSED, TaskState.COMPLETED})
@@ -171,9 +188,36 @@ class Round(Timeline):
             await self._request(machine, action, self._rng.choice(tasks[-4:]))
 
     async def _request(self, machine: Machine, action: str, task_id: str) -> None:
+        await self._send(machine, self._answer(machine.running, action, task_id))
+
+    async def _send(self, machine: Machine, request: Coroutine[Any, Any, None]) -> None:
         """Send a request, and often take the next step before it is answered."""
-        request = machine.running.process.spawn(self._answer(machine.running, action, task_id))
-        await asyncio.wait([request], timeout=self._rng.choice((0.005, 10, 10, 10)))
+        await asyncio.wait([machine.running.process.spawn(request)], timeout=self._rng.choice((0.005, 10, 10, 10)))
+
+    async def _ask_for_group(self, node: HomeNode, group_id: str) -> None:
+        """Sync this group. Without an id, add the source for the node's own folder."""
+        services, versions = node.wiring.services, dict(self.origin.versions)
+        woke_at = node.machine.woke_at
+        self.note(f"STEP asked for commit {self.origin.commit} of the group {group_id}")
+        try:
+            await services.replica.sync_for_write(fall_back=True)
+            if group_id:
+                result = await services.groups.sync(group_id, SyncRequest(replace=True, force=True))
+            else:
+                request = GroupCreate(url=link_of(MODEL), replace=True, defaults=TaskCreate(force=True))
+                result = await services.groups.add(request, by_owner=True)
+        except AriaClusterError as error:
+            self.note(f"STEP refuses the group: {error!r}")
+            # Without a leader, a keeper can't yet change a group that another node has run.
+            state = services.replica.state
+            is_keeper = any(state.tasks[one].copy_in(node.wiring.adapters.stored_files.folder) for one in state.groups)
+            is_steady = node.machine.is_up and woke_at == node.machine.woke_at
+            if not (group_id or is_keeper or isinstance(error, Conflict | TaskNotFound)) and is_steady:
+                self.fail(f"a group was refused: {error!r}")
+        else:
+            self.note(f"STEP confirms the group {result.task.id}")
+            self.group_ids.add(result.task.id)
+            self.checks.groups.wishes.append(Wish(result.task.id, versions, None if group_id else node.machine))
 
     async def _answer(self, node: HomeNode, action: str, task_id: str) -> None:
         services, requests = node.wiring.services, self.checks.requests[task_id]
@@ -251,6 +295,7 @@ class Round(Timeline):
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
         self._simulate_time(patch)
         entropy = random.Random(self._rng.random()).randbytes
+        self.origin.simulate(patch, random.Random(self.seed))
         patch.setattr(os, "urandom", entropy)
         patch.setattr(random, "_urandom", entropy)
         patch.setattr(asyncio.Handle, "_run", run_unless_asleep)

@@ -16,6 +16,7 @@ from aiohttp import web
 
 from ariacluster.protocol import routes
 from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
+from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.system.node_info import NodeInfo
 from tests.support.peer_http import trusting
 
@@ -146,15 +147,15 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
         addresses["stranger"] = f"{stranger.address}:{PORT}"
         welcome = {"cluster_id": "c", "cluster_name": "default", "key": "00" * 32, "peers": addresses}
 
+        def answer(path: str) -> Any:
+            if path == routes.PEER_NODES:
+                return reports
+            return {"membership": welcome | {"api_addresses": addresses}, "command_version": COMMAND_VERSION}
+
         async with (
             service(alone) as seen_by_one,
             service(joining) as seen_by_other,
-            service(
-                stranger,
-                lambda path: (
-                    reports if path == routes.PEER_NODES else {"membership": welcome | {"api_addresses": addresses}}
-                ),
-            ) as asked,
+            service(stranger, answer) as asked,
         ):
             await joining.start("--no-mdns", "--join", f"{stranger.address}:{PORT}")
             await lab.until(lambda: asyncio.sleep(0, f"POST {routes.PEER_NODES}" in asked), "it asks", within=40)

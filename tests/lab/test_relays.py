@@ -108,3 +108,29 @@ async def test_unsuitable_downloads_stay_with_their_node(uplinks: Uplinks) -> No
         await uplinks.owner.request("PATCH", "/settings", {"relay": name != "off"})
         await uplinks.finish(name, await uplinks.start(name, **fields))
         assert not any(uplinks.sent(name, relay) for relay in uplinks.relays), name
+
+
+async def test_relays_fetch_small_and_large_files_of_a_folder(uplinks: Uplinks) -> None:
+    lab, origin, owner, relays = uplinks
+    small, large = [f"/bytes/100000/{number}.bin" for number in range(300)], "/bytes/100000/large.bin"
+    origin.put(large, origin.body("/bytes/12000000/large.bin"))
+    links = "".join(f'<a href="{path}">{path}</a>\n' for path in (large, *small))
+    url = origin.put("/bytes/100000/", f"<title>Index of /bytes/100000/</title>{links}".encode(), "text/html")
+    for path in (large, *small):
+        origin.throttle(path, 20_000)
+    added = await owner.post("/groups", {"url": url, "defaults": {"deliver_to": owner.name}})
+
+    def all_have_fetched(paths: list[str]) -> bool:
+        return all(any(origin.served_to[path][host.address] for path in paths) for host in lab.hosts)
+
+    origin.throttle(small[0], None)  # relays join once the owner has got a file
+    await until(lambda: all_have_fetched(small) and all_have_fetched([large]), "both relays help with both kinds")
+    await relays[0].kill()
+    for path in (large, *small):
+        origin.throttle(path, None)
+    task = (await all_completed(lab, owner, [added["task"]["id"]]))[added["task"]["id"]]
+    assert (task["attempt"], task["failures"]) == (1, [])
+    folder = owner.downloads / "100000"
+    stored = await asyncio.to_thread(lambda: {file.name: file.read_bytes() for file in folder.iterdir()})
+    is_right = stored == {path.rpartition("/")[2]: origin.body(path) for path in (large, *small)}
+    assert is_right

@@ -43,7 +43,6 @@ from ariacluster_node.state.commands import (
     FinishDelivery,
     HandoffDone,
     ImportMember,
-    LoseFiles,
     MarkLost,
     Move,
     Pause,
@@ -226,7 +225,7 @@ VERBS = 60 * ("next",) + (
         "register",
     ),
     *("withdraw", "unregister", "introduce", "miss", "resign", "drain", "undrain", "tune", "configure", "elect"),
-    *("want", "unwant", "report", "arrive", "drop", "finish", "lose", "verify", "redirect", "mount"),
+    *("want", "unwant", "report", "arrive", "drop", "finish", "finish", "verify", "redirect", "mount"),
 )
 
 NEXT: dict[TaskState | None, tuple[str, ...]] = {
@@ -245,7 +244,7 @@ NEXT: dict[TaskState | None, tuple[str, ...]] = {
         "complete",
         "edit",
     ),
-    TaskState.DELIVERING: ("want", "want", "arrive", "arrive", "arrive", "report", "lose", "redirect", "cancel"),
+    TaskState.DELIVERING: ("want", "want", "arrive", "arrive", "arrive", "report", "finish", "redirect", "cancel"),
     TaskState.PAUSED: ("resume",),
     TaskState.FAILED: ("retry", "relink"),
     TaskState.CANCELED: ("retry",),
@@ -305,7 +304,7 @@ histories = st.one_of(st.lists(steps, max_size=10), st.lists(steps, min_size=25,
 
 FILE_VERBS = (
     *3 * ("want", "arrive", "report", "drop"),
-    *("unwant", "finish", "lose", "verify", "redirect", "retry", "cancel", "assign", "complete"),
+    *("unwant", "finish", "finish", "verify", "redirect", "retry", "cancel", "assign", "complete"),
     *("mount", "miss", "drain", "unregister", "register"),
 )
 
@@ -416,7 +415,7 @@ def about_copies(action: str, intent: Intent, row: Task | None) -> Command | Non
                 folder=copy.folder,
                 manifest=((row and row.result) or intent.result).manifest,
                 expected=copy_hash(row.copy_in(copy.folder) if row else None) + intent.offset,
-                state=CopyState.STORED if action == "arrive" else list(CopyState)[intent.way // 12],
+                state=CopyState.STORED if action == "arrive" else list(CopyState)[intent.way // 10],
                 lost_files=(1,),
                 error="Full." if action == "report" and intent.only else "",
                 arrived=action == "arrive",
@@ -468,9 +467,7 @@ def about_members(action: str, intent: Intent) -> Command | None:
 
 
 def about_task(action: str, task: str) -> Command:
-    plain: dict[
-        str, type[Pause | Resume | Retry | Cancel | Remove | Verify | FinishDelivery | LoseFiles | StopSeeding]
-    ] = {
+    plain: dict[str, type[Pause | Resume | Retry | Cancel | Remove | Verify | FinishDelivery | StopSeeding]] = {
         "pause": Pause,
         "resume": Resume,
         "retry": Retry,
@@ -479,6 +476,5 @@ def about_task(action: str, task: str) -> Command:
         "remove": Remove,
         "verify": Verify,
         "finish": FinishDelivery,
-        "lose": LoseFiles,
     }
     return plain[action](task)

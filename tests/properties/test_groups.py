@@ -1,94 +1,82 @@
-"""A group and its files under any history of commands."""
+"""A group and its keepers under any history of commands."""
 
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.task import GroupSpec, Listed, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import CopyState, Task, TaskState
+from ariacluster_node.files import copy_placement
+from ariacluster_node.state import commands as c
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import (
-    AbandonGroup,
-    CloseGroup,
-    Command,
-    ConfirmGroup,
-    Dismiss,
-    Edit,
-    OpenGroup,
-    Proposal,
-    ReplaceFile,
-    Submit,
-)
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.state_machine import apply
+from tests.support.models.group_cluster import GROUP, completion, edit, sync
 from tests.support.models.invariants import check, derived
 
-from .strategies import START, Intent, command, intents
+from .strategies import FILE_VERBS, START, Intent, command, intents
 from .test_state_machine import plain, run, through_a_snapshot
 
-GROUP = "g"
-SPEC = TaskSpec(urls=("http://one/d/",), out="d", deliver_to="a", group=GroupSpec())
-VERBS = (
-    *6 * ("file",),
-    *3 * ("download", "confirm"),
-    "close",
-    "close",
-    "open",
-    "abandon",
-    "replace",
-    "dismiss",
-    "group",
-)
+VERBS = (*FILE_VERBS, *3 * ("download", "arrive", "plan", "sync"), "pause", "resume", "fail", "next")
 
 
-def file_spec(task: str, size: int | None = None) -> TaskSpec:
-    return TaskSpec(
-        urls=(f"http://one/d/{task}",), dir="d", out=task, deliver_to="a", parent=GROUP, listed=Listed(size=size)
-    )
+def commands(verb: str, intent: Intent, state: ClusterState) -> list[c.Command]:
+    group, folders = state.tasks["g"], folders_of(state.members)
+    match verb:
+        case "download":
+            assign = c.Assign("g", group.attempt + 1, intent.node, "")
+            return [assign, c.Complete("g", assign.attempt, completion(group).result)]
+        case "plan":
+            return [*copy_placement.plan(group, folders, dict.fromkeys(folders, 10**12))]
+        case "sync":
+            return [sync(group, intent.node if intent.only else None, intent.way)]
+    made = command(intent._replace(action=verb, task="g", result=completion(group).result), state)
+    if isinstance(made, c.Edit):
+        return [edit(group, deliver_to=made.spec.deliver_to or "a", copies=made.spec.copies)]
+    return [] if isinstance(made, c.Remove) else [made]
 
 
-def commands(verb: str, intent: Intent, state: ClusterState) -> list[Command]:
-    """`file` and `group` send any command for tasks to a file, or to the group itself."""
-    group, row = state.tasks.get(GROUP), state.tasks.get(intent.task)
-    attempt, spec = (group.attempt if group else 0) + intent.offset, file_spec(intent.task, intent.size)
-    if verb == "download":
-        assign = intent._replace(action="assign", node="ab"[intent.way > 45], offset=0)
-        return [command(assign, state), command(assign._replace(action="complete", offset=1), state)]
-    special: dict[str, Command] = {
-        "open": OpenGroup(GROUP, attempt + 1),
-        "close": CloseGroup(GROUP, attempt, 1 + intent.only),
-        "confirm": ConfirmGroup(GROUP, attempt),
-        "abandon": AbandonGroup(GROUP, attempt),
-        "replace": ReplaceFile(intent.task, spec, spec_hash(row.spec) if row else 0),
-        "dismiss": Dismiss(intent.task),
-    }
-    made = special.get(verb) or command(intent._replace(task=GROUP) if verb == "group" else intent, state)
-    if isinstance(made, Submit) and made.task != GROUP:
-        return [replace(made, spec=spec, group_attempt=attempt)]
-    if isinstance(made, Edit) and (edited := state.tasks.get(made.task)):
-        new = replace(
-            edited.spec, priority=made.spec.priority, deliver_to=made.spec.deliver_to or "a", copies=made.spec.copies
-        )
-        return [replace(made, spec=new)]
-    return [made]
+def may_lose_keeper(before: Task, folder: str, step: c.Command) -> bool:
+    """Return whether a move takes the folder away, or a request ends whose files have never all arrived there."""
+    copy = before.copy_in(folder)
+    assert copy is not None
+    if isinstance(step, c.ReportCopy | c.Complete | c.CompleteEarlier):
+        has_lost_its_files = isinstance(step, c.ReportCopy) and (step.folder, step.state) == (folder, CopyState.WANTED)
+        return has_lost_its_files or any(other.replaces == folder for other in before.copies)
+    return isinstance(step, c.Edit | c.Cancel | c.CancelCopy) and bool(copy.job) and not copy.arrived_at
 
 
-@given(st.integers(1, 3), st.lists(st.tuples(st.sampled_from(VERBS), intents), min_size=15, max_size=30))
-def test_every_step_keeps_the_invariants_and_survives_a_snapshot(count: int, steps: list[tuple[str, Intent]]) -> None:
+def check_step(before: Task, step: c.Command, state: ClusterState) -> None:
+    after, folders = state.tasks["g"], folders_of(state.members)
+    keepers = {copy.folder for copy in after.copies if not copy.surplus}
+    for copy in before.copies:
+        assert copy.surplus or copy.folder in keepers or may_lose_keeper(before, copy.folder, step)
+    if after.state is not TaskState.CANCELED:
+        assert (after.result is not None) == (after.state in (TaskState.DELIVERING, TaskState.COMPLETED))
+    if after.result is None:
+        assert all(copy.state is CopyState.PARTIAL for copy in after.copies)
+    for copy in after.copies:
+        assert copy.job or copy.surplus or copy.state is not CopyState.PARTIAL, "a keeper never gets its files"
+    if after.state is TaskState.COMPLETED is not before.state:
+        assert any(copy.state is CopyState.STORED and copy.folder in folders for copy in after.copies)
+        reachable = [copy for copy in after.copies if copy.folder in folders and folders[copy.folder].takes_files]
+        assert all(copy.surplus or copy.state is not CopyState.PARTIAL for copy in reachable)
+
+
+@given(st.lists(st.tuples(st.sampled_from(VERBS), intents), min_size=15, max_size=30))
+def test_every_step_keeps_the_invariants_and_survives_a_snapshot(steps: list[tuple[str, Intent]]) -> None:
     state = run([]).state
-    files = [Submit(f"t{number}", file_spec(f"t{number}")) for number in range(count)]
-    apply(state, Proposal(id="add", at=START, node="a", commands=(Submit(GROUP, SPEC), *files, CloseGroup(GROUP, 0))))
+    apply(state, c.Proposal(id="add", at=START, node="a", commands=(c.Submit("g", GROUP),)))
+    restored = through_a_snapshot(state)
     for number, (verb, intent) in enumerate(steps):
-        restored, before = through_a_snapshot(state), state.tasks.get(GROUP)
-        proposal = Proposal(id=f"p{number}", at=START + number, node="a", commands=tuple(commands(verb, intent, state)))
-        applied = apply(state, proposal)
-        assert not applied.faults
+        for part, step in enumerate(commands(verb, intent, state)):
+            before = state.tasks["g"]
+            proposal = c.Proposal(id=f"p{number}.{part}", at=START + number, node="a", commands=(step,))
+            applied = apply(state, proposal)
+            assert not applied.faults
+            assert applied == apply(restored, proposal)
+            check_step(before, step, state)
+            is_completed_now = state.tasks["g"].state is TaskState.COMPLETED is not before.state
+            assert [entry.kind for entry in applied.events].count(Kind.TASK_COMPLETED) == is_completed_now
         check(state)
-        assert (applied, plain(state), derived(state)) == (
-            apply(restored, proposal),
-            plain(restored),
-            derived(restored),
-        )
-        was_done, is_done = (bool(one and one.state is TaskState.COMPLETED) for one in (before, state.tasks.get(GROUP)))
-        completions = [entry.task for entry in applied.events if entry.kind is Kind.TASK_COMPLETED]
-        assert completions == [GROUP] * (is_done and not was_done)
-        assert verb == "confirm" or not completions
+        assert (plain(state), derived(state)) == (plain(restored), derived(restored))
+        restored = through_a_snapshot(state)

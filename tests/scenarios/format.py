@@ -22,8 +22,8 @@ from ariacluster_node.worker.reconcile import (
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
-    ReportDryRun,
     ReportFailed,
+    ReportResult,
     ReportStarted,
     ReportTransferred,
     StartTransfer,
@@ -160,7 +160,7 @@ def step(action: Action, node: NodeModel, emptied: Collection[str] = ()) -> str:
             return f"report that {task.id} began"
         case FollowDocument(task):
             return f"follow the document of {task.id}"
-        case ReportDryRun(task):
+        case ReportResult(task):
             return f"report that {task.id} is complete without files"
         case PublishFiles(task):
             return f"publish {task.id}"

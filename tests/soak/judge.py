@@ -27,6 +27,10 @@ class Download:
     """The number of hosts that must have it."""
     excused: set[str] = field(default_factory=set)
     """The hosts that may have a further copy, for example because they have finished it without a leader."""
+    folder: str = ""
+    """Of a group: its path at the origin."""
+    bad_file: str = ""
+    """Of a group: the name of a file that is listed, but not served. It is not in `digests`."""
 
 
 def read_disk(folder: Path, name: str = "*") -> dict[str, str]:
@@ -56,8 +60,8 @@ def check_at_rest(downloads: Sequence[Download], tasks: Sequence[Task], disks: D
     unclaimed_files = {(host, path) for host, files in disks.items() for path in files}
     for download in downloads:
         found = holders(download, disks)
-        for host in found | download.excused:  # a node that was replaced halfway keeps its part of a group
-            unclaimed_files -= {(host, path) for path, _ in download.digests.items() & disks[host].items()}
+        for host in found:
+            unclaimed_files -= {(host, path) for path in download.digests}
         if problem := _problem(download, unclaimed_tasks.pop(download.id, None), found):
             yield f"{download.name} ({download.id}) {problem}"
     for task in unclaimed_tasks.values():

@@ -22,7 +22,7 @@ def task(*hosts: str, **changes: Any) -> dict[str, Any]:
     [
         ({}, [task("a")], {"a": FILES, "b": {}}, ""),
         ({"excused": {"b"}}, [task("a", "b")], {"a": FILES, "b": FILES}, ""),
-        ({"excused": {"b"}}, [task("a")], {"a": FILES, "b": {"group/one": "1"}}, ""),
+        ({"excused": {"b"}}, [task("a")], {"a": FILES, "b": {"group/one": "1"}}, "one on b belongs to no"),
         ({"excused": {"b"}}, [task("a")], {"a": FILES, "b": {"group/one": "wrong"}}, "one on b belongs to no"),
         ({}, [], {"a": FILES}, "is lost"),
         ({}, [task("a"), task("a", id="twin")], {"a": FILES}, "should not be in the list"),

@@ -1,4 +1,4 @@
-"""The workload: a user who adds, pauses, copies, moves and deletes downloads through any node."""
+"""The workload: a user who adds, pauses, copies, moves, syncs and deletes downloads through any node."""
 
 import asyncio
 import random
@@ -11,6 +11,9 @@ from .judge import Download, Task, holders, locations, read_disk
 
 _SIZES = {(1, 400_000): 70, (400_000, 4_000_000): 22, (4_000_000, 16_000_000): 8}
 """Ranges of bytes, and their percentage of the single files."""
+
+_GROUP_SIZES = {(1, 20_000): 45, (20_000, 500_000): 45, (4_200_000, 5_000_000): 10}
+"""The same for the files of a group. The node fetches up to 4 MiB itself."""
 
 _RATE = 1_000_000
 """Bytes per second and connection, so that faults hit running downloads."""
@@ -65,6 +68,8 @@ class User:
             await asyncio.sleep(choice.uniform(0, 3))
             await self.delete(download)
             return
+        if download.bad_file:
+            await self._exclude_bad_file(download)
         if action == "pause":
             await self._act(download, "pause")
             await asyncio.sleep(choice.uniform(0, 3))
@@ -78,6 +83,10 @@ class User:
             await self._act(download, "verify")
         if action in ("copy", "move") and "copies" not in wish:
             await self._transfer(download, action, other)
+        elif download.folder and "copies" not in wish and choice.random() < 0.5:
+            await self._add_keeper(download, other)
+        if download.folder and choice.random() < 0.5:
+            await self._update(download, choice)
 
     async def delete(self, download: Download) -> None:
         await self._synced(download)
@@ -94,20 +103,71 @@ class User:
 
     async def _add_group(self, number: int, choice: random.Random, fields: dict[str, Any]) -> Download:
         name, host = f"group{number}", choice.choice(self._cluster.hosts)
-        files = [f"part{index}" for index in range(choice.randint(2, 8))]
-        page = "".join(f'<a href="{file}">{file}</a>' for file in files)
-        url = self._origin.put(f"/bytes/{choice.randint(1, 500_000)}/{name}/", page.encode(), "text/html")
+        [sizes] = choice.choices(list(_GROUP_SIZES), list(_GROUP_SIZES.values()))
+        size = choice.randint(*sizes)
+        group = Download(name, {}, folder=f"/bytes/{size}/{name}/")
+        if choice.random() < 0.25:
+            group.bad_file = "bad"
+            self._origin.expire(group.folder + group.bad_file, to="/missing")
+        count = choice.randint(2, max(2, min(60, 4_000_000 // size)))
+        url = self._publish(group, [f"part{index}" for index in range(count)])
         result = await self._cluster.request("POST", "/groups", {"url": url, "defaults": fields}, via=host)
-        digests = {f"{name}/{file}": self._origin.sha256(url + file) for file in files}
-        return Download(name, digests, result["task"]["id"], targets={result["task"]["deliver_to_name"]})
+        group.id, group.targets = result["task"]["id"], {result["task"]["deliver_to_name"]}
+        return group
+
+    def _publish(self, group: Download, files: list[str]) -> str:
+        """List these files in the group's folder as nginx does, expect them on its keepers, and return its link."""
+        group.digests = {f"{group.name}/{file}": self._origin.sha256(group.folder + file) for file in files}
+        lines = (
+            f'<a href="{file}">{file}</a>    01-Jan-2024 00:00    {len(self._origin.body(group.folder + file))}\n'
+            for file in filter(None, [*files, group.bad_file])
+        )
+        return self._origin.put(group.folder, f"<pre>{''.join(lines)}</pre>".encode(), "text/html")
+
+    async def _exclude_bad_file(self, group: Download) -> None:
+        task = await self._synced(group, "failed")
+        disks = {
+            host.name: await asyncio.to_thread(read_disk, host.downloads, group.name) for host in self._cluster.hosts
+        }
+        assert holders(group, disks), f"{group.name} ({group.id}) has failed without its good files: {task['reason']}"
+        await self._sync(group, {"exclude": [group.bad_file]})
+
+    async def _add_keeper(self, group: Download, keeper: str) -> None:
+        """Add the link again on another host."""
+        await self._synced(group, "completed")
+        body, host = {"url": self._origin.url(group.folder)}, self._cluster.lab.host(keeper)
+        result = await self._cluster.request("POST", "/groups", body, via=host, ignore=[409])
+        if result and result["task"]["id"] == group.id:
+            group.targets.add(keeper)
+            group.copies = len(group.targets)
+        elif result:  # Without a leader, the host has started a download of its own.
+            self.downloads.append(twin := Download(group.name, {}, result["task"]["id"]))
+            await self.delete(twin)
+
+    async def _update(self, group: Download, choice: random.Random) -> None:
+        """Change one file of the source and add another. The end of the round shows whether all keepers have got both."""
+        files = [path.partition("/")[2] for path in group.digests]
+        changed = group.folder + choice.choice(files)
+        self._origin.put(changed, choice.randbytes(1001 if len(self._origin.body(changed)) == 1000 else 1000))
+        self._publish(group, [*files, "new"])
+        await self._sync(group, {"replace": True})
+
+    async def _sync(self, group: Download, body: dict[str, Any]) -> None:
+        while True:
+            await self._synced(group)
+            if await self._cluster.request("POST", f"/groups/{group.id}/sync", body, ignore=[404, 409]):
+                return
+            await asyncio.sleep(POLL_S)
 
     async def _check_completion(self, download: Download, moved_to: list[str]) -> None:
         self._waiting[download.id] = asyncio.get_running_loop().create_future()
         task = await self._waiting[download.id]
         label = f"{download.name} ({download.id}) is completed"
         self._cluster.log(f"{label} on {locations(task)}")
+        # A group doesn't wait for a keeper that is lost or drained, if another one has its files.
+        expected = download.targets if download.targets and not download.folder else locations(task)
         # The destination of a move comes last, because the files may go there while we are looking.
-        hosts = [self._cluster.lab.host(name) for name in (*(download.targets or locations(task)), *moved_to)]
+        hosts = [self._cluster.lab.host(name) for name in (*expected, *moved_to)]
         disks = {host.name: await asyncio.to_thread(read_disk, host.downloads, download.name) for host in hosts}
         assert holders(download, disks), f"{label}, but not intact on {list(disks)}"
         self.completed += 1

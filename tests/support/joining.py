@@ -7,6 +7,7 @@ import pytest
 from ariacluster.domain.member import Member
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.join_requests import JoinRequests
+from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.system.node_info import JoinRequest, Membership
 from tests.support.fakes.site import SiteNode, identity_of
 
@@ -14,8 +15,15 @@ from tests.support.fakes.site import SiteNode, identity_of
 def member_named(name: str) -> Member:
     """Return a member with the id and the certificate that a `SiteNode` of this name has."""
     node_id = name * 8
-    certificate = identity_of(node_id).certificate
-    return Member(id=node_id, name=name, address=name, port=8000, raft_address=f"{name}:8001", certificate=certificate)
+    return Member(
+        id=node_id,
+        name=name,
+        address=name,
+        port=8000,
+        raft_address=f"{name}:8001",
+        certificate=identity_of(node_id).certificate,
+        command_version=COMMAND_VERSION,
+    )
 
 
 def join_request(member: Member, server_certificate: bytes, *, secret: str = "", **fields: Any) -> JoinRequest:

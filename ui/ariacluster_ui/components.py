@@ -84,8 +84,8 @@ class FileList(VueComponent, script="files/files_page"):
 
 class TaskDetail(VueComponent, script="task_page/task_page"):
     """The page of one download. Emits `ready`, `action`, `choose` for the files of a torrent, `start` with `files`,
-    and `find` with a `text`. Receives `task`, `task_live`, `task_history` and `task_removed`.
-    `icons`: by action. For a group, it contains the `TaskList` of its files."""
+    `find` with a `text`, and `files` with the view of a group's files, which is in the URL (`show`, `q`, `after`).
+    Receives `task`, `task_live`, `group_files`, `task_history` and `task_removed`. `icons`: by action."""
 
 
 # -- other pages

@@ -24,6 +24,7 @@ from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    ExcludeOption,
     ReplaceOption,
     WatchOption,
     node_on_this_machine,
@@ -48,6 +49,9 @@ MAX_TASKS = 1_000
 
 MAX_BYTES = 900_000
 """Per request; nodes accept at most 1 MiB."""
+
+LONG_LIST = 1_000
+"""From this number of links on, suggest `--group`: as single downloads, they crowd the list."""
 
 MAX_SHOWN = 20
 """Number of added tasks and of errors that are listed one by one."""
@@ -192,9 +196,7 @@ async def add(
             "--include", metavar="PATTERN", help="Only the folder's files whose path matches, such as '*.gguf'."
         ),
     ] = None,
-    exclude: Annotated[
-        list[str] | None, typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.")
-    ] = None,
+    exclude: ExcludeOption = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the files of a folder or group, and whether they fit.")
     ] = False,
@@ -218,7 +220,7 @@ async def add(
     """Add downloads: one task per URL, file or line of a list.
 
     The cluster chooses the nodes. Invalid links and duplicates are reported and skipped.
-    A folder or model becomes a group; add it again to get what is new in it.
+    A folder or model becomes a group; add it again to get what is new in it, or to get it on another node.
     """
     if out == "-":
         raise typer.BadParameter(
@@ -278,6 +280,8 @@ async def add(
             await groups.add_list(client, group, "\n".join(filter(None, [text, *(urls or [])])), common)
             requests = []
         requests = [item for item in requests if not await groups.take_folder(client, item.task, item.source)]
+        if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
+            output.note("Each link becomes its own download. To add a long list as one, use --group NAME.")
         return_tasks = watch or output.format == "json"
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch

@@ -119,22 +119,26 @@ class GroupAdder:
             result = await (client.preview_group(request) if self.dry_run else client.add_group(request))
         note_renamed(output, result.changes)
         if isinstance(result, GroupPreview):
-            self._report_preview(request, result)
+            await self._report_preview(client, request, result)
             return
         self.tasks.append(result.task)
         if output.for_people and not result.created:
-            output.lines(change_lines(result.changes, replace=request.replace))
+            output.lines(change_lines(result.changes, replace=request.replace, new_keepers=result.new_keepers))
         if self.verbose and output.for_people:
             print_result(output, result.task)
         elif self.verbose and output.format == "ndjson":
             output.record(result.task)
 
-    def _report_preview(self, request: GroupCreate, preview: GroupPreview) -> None:
+    async def _report_preview(self, client: NodeClient, request: GroupCreate, preview: GroupPreview) -> None:
         """Print the preview, and raise the error that adding it would."""
         self.previews.append(preview)
         if self.output.for_people:
-            changes = change_lines(preview.changes, replace=request.replace) if preview.group else []
-            self.output.lines([*preview_lines(preview), *changes])
+            self.output.lines(preview_lines(preview))
+        if self.output.for_people and preview.group:
+            group = (await client.task(preview.group)).group
+            old_keepers = {keeper.name for keeper in group.keepers} if group else set()
+            new_keepers = [name for name in preview.keepers if name not in old_keepers]
+            self.output.lines(change_lines(preview.changes, replace=request.replace, new_keepers=new_keepers))
         if not preview.file_count:
             raise InvalidInput("group.nothing_selected", total=preview.excluded_count, field="include")
         if preview.space_problem and not request.defaults.force:

@@ -10,12 +10,14 @@ from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task as task_commands
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, listing_spinner, note_renamed
+from ariacluster.cli.group_view import change_lines, file_lines, listing_spinner, note_renamed
 from ariacluster.cli.progress_view import watch_tasks
-from ariacluster.cli.task_options import ReplaceOption, WatchOption
+from ariacluster.cli.task_options import ExcludeOption, ReplaceOption, WatchOption
+from ariacluster.cli.task_selection import find_task
 from ariacluster.cli.task_view import task_table
 from ariacluster.domain.errors import NotEnoughSpace
 from ariacluster.protocol.groups import SyncRequest
+from ariacluster.protocol.resources import FILE_STATES, TaskFileResource
 
 GroupArgument = Annotated[
     str, typer.Argument(metavar="GROUP", help="The group's name or id.", autocompletion=complete_tasks)
@@ -31,7 +33,8 @@ def add_to(app: typer.Typer) -> None:
     groups = group("group", "List and update folders, models and named lists of links.", examples)
     app.add_typer(groups)
     command(groups, "ls", examples=["ariacluster group ls"])(ls)
-    command(groups, "show", examples=["ariacluster group show photos"])(show)
+    show_examples = ["ariacluster group show photos", "ariacluster group show photos --status failed"]
+    command(groups, "show", examples=show_examples)(show)
     sync_examples = ["ariacluster group sync photos --dry-run", "ariacluster group sync photos --replace --watch"]
     command(groups, "sync", examples=sync_examples)(sync)
 
@@ -49,24 +52,65 @@ async def ls(invocation: Invocation) -> None:
         output.note("No groups yet. Add one: ariacluster add --recursive URL")
 
 
-async def show(invocation: Invocation, ref: GroupArgument) -> None:
-    """Show a group and its first files. `task ls --group` lists all of them."""
-    await task_commands.show(invocation, ref)
+async def show(
+    invocation: Invocation,
+    ref: GroupArgument,
+    status: Annotated[
+        str | None,
+        typer.Option(
+            "--status",
+            metavar="STATUS",
+            help=f"List the files with this status: {', '.join(FILE_STATES)}.",
+            autocompletion=lambda: FILE_STATES,
+        ),
+    ] = None,
+    everything: Annotated[bool, typer.Option("--all", "-a", help="List all files.")] = False,
+) -> None:
+    """Show a group and its first files. With `--all` or `--status`, list only the files, each with its status and error."""
+    if status is None and not everything:
+        await task_commands.show(invocation, ref)
+        return
+    if status not in (None, *FILE_STATES):
+        raise typer.BadParameter(
+            f"Unknown status {status!r}. Valid statuses: {', '.join(FILE_STATES)}.", param_hint="--status"
+        )
+    output = invocation.output
+    collected: list[TaskFileResource] = []
+    count = 0
+    async with invocation.client() as client:
+        task = await find_task(client, ref)
+        async for page in client.file_pages(task.id, status=status or ""):
+            count += len(page.files)
+            if output.for_people:
+                output.lines(file_lines(page.files))
+            elif output.format == "ndjson":
+                output.document(page.files)
+            else:
+                collected += page.files
+    if output.format == "json":
+        output.document(collected)
+    elif not count:
+        output.note("No matching files.")
 
 
 async def sync(
     invocation: Invocation,
     ref: GroupArgument,
     replace_changed: ReplaceOption = False,
+    exclude: ExcludeOption = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what has changed.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Add the files even if they don't fit.")] = False,
     watch: WatchOption = False,
 ) -> int:
-    """Compare a group with its source, and download the new, failed and missing files. Nothing is deleted."""
+    """Compare a group with its source, and download the new, failed and missing files. Nothing is deleted.
+
+    `--exclude` lets a group complete without files that keep failing. It also works for a named list of links.
+    """
     output = invocation.output
+    request = SyncRequest(replace=replace_changed, exclude=exclude or [], dry_run=dry_run, force=force)
     async with invocation.client() as client:
         with listing_spinner(output):
-            result = await client.sync_group(ref, SyncRequest(replace=replace_changed, dry_run=dry_run, force=force))
+            result = await client.sync_group(ref, request)
         note_renamed(output, result.changes)
         if output.for_people:
             output.lines(change_lines(result.changes, replace=replace_changed))

@@ -11,25 +11,18 @@ from rich.text import Text
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task_actions, task_files, task_verify
 from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.group_view import file_lines
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import watch_all, watch_tasks
 from ariacluster.cli.task_list_watch import watch_list
-from ariacluster.cli.task_options import (
-    GroupOption,
-    NodeOption,
-    SearchOption,
-    StateOption,
-    TagOption,
-    describe_filter,
-    filter_of,
-)
+from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
 from ariacluster.cli.task_selection import find_task, first_tasks, read_references
 from ariacluster.cli.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import LiveResource, TaskResource
+from ariacluster.protocol.resources import LiveResource, TaskFileResource, TaskResource
 
 SHOWN_FILES = 20
 """Files of a group that fit on a screen together with its details."""
@@ -65,7 +58,6 @@ async def ls(
     node: NodeOption = None,
     tag: TagOption = None,
     search: SearchOption = None,
-    in_group: GroupOption = None,
     sort: Annotated[
         str,
         typer.Option(
@@ -81,7 +73,7 @@ async def ls(
     everything: Annotated[bool, typer.Option("--all", "-a", help="Show all tasks, without a limit.")] = False,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Update continuously until Ctrl-C.")] = False,
 ) -> None:
-    """List the tasks, by default in the order they were added. A group is one row; `--group` opens it.
+    """List the tasks, by default in the order they were added. A group is one row; `group show` lists its files.
 
     If there are more than the limit, you see the running ones, then those that wait, then those that finished last.
     """
@@ -89,7 +81,7 @@ async def ls(
         raise typer.BadParameter(
             f"Unknown sort key {sort!r}. Valid keys: {', '.join(routes.SORTS)}.", param_hint="--sort"
         )
-    matching = filter_of(state, node, tag, search, in_group)
+    matching = filter_of(state, node, tag, search)
     output = invocation.output
     async with invocation.client() as client:
         if watch:
@@ -142,21 +134,26 @@ async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
             invocation.output.document(found)
             return
         live = await _live_details(client, found)
-        files = await _group_files(client, found, invocation.output.width)
+        files = await _group_files(client, found)
     lines = task_details(found, invocation.output.width, datetime.now(UTC), live=live)
     invocation.output.lines([*lines, *files])
 
 
-async def _group_files(client: NodeClient, task: TaskResource, width: int) -> list[Text]:
-    """Return a table of a group's first files; only the failed ones if it has too many to show."""
+async def _group_files(client: NodeClient, task: TaskResource) -> list[Text]:
+    """Return a group's first files; only the failed ones if it has too many to show."""
     if task.group is None:
         return []
     count = task.group.file_count
-    states = ["failed"] if count > SHOWN_FILES and task.group.files_by_status.get("failed") else []
-    files = (await client.page(group=task.id, states=states, limit=SHOWN_FILES)).tasks
-    lines = [Text(), *task_table(files, width, datetime.now(UTC), whole_ids=False)]
-    if count > len(files):
-        lines.append(Text(f"To list all {count:,} files: ariacluster task ls --all --group {task.id}", style="dim"))
+    status = "failed" if count > SHOWN_FILES and task.group.files_by_status.get("failed") else ""
+    files: list[TaskFileResource] = []
+    with suppress(AriaClusterError):  # the other details are still worth showing
+        async for page in client.file_pages(task.id, limit=SHOWN_FILES, status=status):
+            files += page.files
+            if len(files) >= SHOWN_FILES:
+                break
+    lines = [Text(), Text("Files", style="bold"), *file_lines(files[:SHOWN_FILES])]
+    if count > len(files[:SHOWN_FILES]):
+        lines.append(Text(f"To list all {count:,} files: ariacluster group show {task.id} --all", style="dim"))
     return lines
 
 

@@ -15,7 +15,6 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
-    GroupOption,
     NodeOption,
     SearchOption,
     StateOption,
@@ -27,20 +26,13 @@ from ariacluster.cli.task_options import (
     parse_pairs,
     parse_start_time,
 )
-from ariacluster.cli.task_selection import (
-    Purpose,
-    describe_task,
-    find_task,
-    read_references,
-    resolve_name,
-)
+from ariacluster.cli.task_selection import describe_task, find_task, read_references, resolve_name
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.domain.task import HERE, PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BulkResult, TaskResource
-from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS
 from ariacluster.units import format_count, format_size, plural
 
 TaskArgument = Annotated[
@@ -158,10 +150,9 @@ def action_command(action: Action) -> Work:
         node: NodeOption = None,
         tag: TagOption = None,
         search: SearchOption = None,
-        group: GroupOption = None,
         yes: YesOption = False,
     ) -> int:
-        return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search, group), yes)
+        return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
 
     run.__doc__ = f"{action.help}\n\nGive names, ids or a filter. With a filter you are asked to confirm."
     return run
@@ -175,7 +166,6 @@ async def rm(
     node: NodeOption = None,
     tag: TagOption = None,
     search: SearchOption = None,
-    group: GroupOption = None,
     data: Annotated[
         bool, typer.Option("--data", help="Also delete the files, on whichever node they are. Asks to confirm.")
     ] = False,
@@ -186,7 +176,7 @@ async def rm(
     Give names, ids or a filter. With a filter you are asked to confirm.
     """
     action = DELETE if data else ACTIONS["rm"]
-    return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search, group), yes)
+    return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
 
 
 async def edit(
@@ -414,10 +404,9 @@ async def _run_action(
         raise typer.BadParameter("Give either tasks or a filter, not both.", param_hint="TASK")
 
     refs = read_references(tasks)
-    purpose: Purpose = "discard" if action.name in DESTRUCTIVE_ACTIONS else "other"
     if action is DELETE and refs and not yes:
         async with invocation.client() as client:
-            found = {task.id: task for task in [await find_task(client, ref, purpose) for ref in refs]}.values()
+            found = {task.id: task for task in [await find_task(client, ref) for ref in refs]}.values()
         size = sum(task.stored_bytes for task in found)
         refs = [task.id for task in found]  # a name may mean another task by the time of the answer
         names = [f"{task.name}  {describe_task(task)}" for task in found]
@@ -428,7 +417,7 @@ async def _run_action(
             return {"id": ref, "message": await client.remove(ref, data=action is DELETE)}
         return await client.run_action(ref, action.name)
 
-    return await _for_each(invocation, refs, run_one, purpose=purpose)
+    return await _for_each(invocation, refs, run_one)
 
 
 def _question(action: Action, selection: str, freed_bytes: int) -> str:
@@ -480,7 +469,6 @@ async def _for_each(
     refs: list[str],
     run: Callable[[NodeClient, str], Awaitable[Any]],
     arguments: Mapping[str, str] | None = None,
-    purpose: Purpose = "other",
 ) -> int:
     """Run an action on one task after another. An error doesn't stop the rest, unless no node or no leader is reachable."""
     output = invocation.output
@@ -488,7 +476,7 @@ async def _for_each(
     code = ExitCode.DONE
     async with invocation.client() as client:
         # Resolve all names first: once a task is removed, an ambiguous name would mean the other one.
-        targets = {await resolve_name(client, ref, purpose): ref for ref in refs}
+        targets = {await resolve_name(client, ref): ref for ref in refs}
         for position, (target, ref) in enumerate(targets.items()):
             try:
                 result = await run(client, target)

@@ -6,13 +6,14 @@ import os
 import re
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Container, Sequence
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import msgspec
 import typer
+from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster import units
@@ -30,7 +31,7 @@ from ariacluster.protocol.requests import (
     MIN_SHARE_LIFETIME_S,
     ShareRequest,
 )
-from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource, TaskResource
+from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -39,6 +40,9 @@ MAX_OUTAGE_S = 60.0
 """Seconds without a new byte after which an interrupted download fails."""
 
 RETRY_DELAY_S = 1.0
+
+MAX_NAMED = 10
+"""Files that an error names."""
 
 TIME_STEPS_NS = (1, 100, 1_000_000_000)
 """Precision of modification times over NFS, SMB and SFTP."""
@@ -69,35 +73,69 @@ async def get(
     """Save a task's files on this machine, whichever node has them.
 
     Run it again to continue after an interruption. A download that is still running is saved as it arrives.
+    If a group has failed or is still running, you get its finished files, and the exit code is 1.
     """
     if path == "-" and sys.stdout.isatty():
         raise typer.BadParameter("A file could mess up your terminal. Pipe it into a program.", param_hint="--out")
+    output = invocation.output
+    saved: list[SavedFile] = []
+    skipped_names: list[str] = []
+    skipped_count = listed_count = 0
     async with invocation.client() as client:
-        found = await find_task(client, task, "read_files")
-        if found.group:
-            sources, targets = await _files_of_group(client, found, path)
-        else:
-            files = await client.files(found.id)
-            sources, targets = [(files.id, file) for file in files.files], _choose_targets(files, path)
-        if path == "-":
-            await _write_to_stdout(client, sources)
-            return
-        saved = []
-        with _progress(invocation.output) as progress:
-            for (task_id, file), target in zip(sources, targets, strict=True):
-                bar = progress.add_task(plain(target.name), total=file.length or None)
+        found = await find_task(client, task, needs_files=True)
+        async for page in client.file_pages(found.id):
+            _check_available(page)
+            listed_count += len(page.files)
+            if page.next_after is None and listed_count < page.file_count and not found.group:
+                raise Conflict(
+                    f"The task has too many files to list. Save them as an archive: /tasks/{page.id}/archive"
+                )
+            skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
+            skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
+            skipped_count += len(skipped)
+            if path == "-":
+                await _write_to_stdout(client, page, skipped)
+                continue
+            # Choose a name for skipped files, too, so that the others keep theirs in the next run.
+            targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
+            wanted = [pair for pair in zip(page.files, targets, strict=True) if pair[0].index not in skipped]
+            saved += await _save_all(client, output, found.id, wanted)
+            if output.format != "json":
+                _print_saved(output, saved)
+                saved.clear()
+    if output.format == "json" and path != "-":
+        output.document(saved)
+    if skipped_count:
+        names = ", ".join(skipped_names) + (", …" if skipped_count > MAX_NAMED else "")
+        raise Conflict(
+            f"The group lacks {units.plural(skipped_count, 'file')}: {names}. "
+            f"To see why: ariacluster group show {found.id}"
+        )
 
-                def show(done: int, total: int, bar: object = bar) -> None:
-                    progress.update(bar, completed=done, total=total)  # type: ignore[arg-type]
 
-                length = await _save(client, task_id, file.index, target, show)
-                saved.append(SavedFile(str(target), length))
-                progress.remove_task(bar)
-    if not invocation.output.for_people:
-        invocation.output.document(saved)
+async def _save_all(
+    client: NodeClient, output: Output, task_id: str, files: Sequence[tuple[TaskFileResource, Path]]
+) -> list[SavedFile]:
+    saved = []
+    with _progress(output) as progress:
+        for file, target in files:
+            bar = progress.add_task(plain(target.name), total=file.length or None)
+
+            def show(done: int, total: int, bar: object = bar) -> None:
+                progress.update(bar, completed=done, total=total)  # type: ignore[arg-type]
+
+            length = await _save(client, task_id, file.index, target, show)
+            saved.append(SavedFile(str(target), length))
+            progress.remove_task(bar)
+    return saved
+
+
+def _print_saved(output: Output, saved: list[SavedFile]) -> None:
+    if not output.for_people:
+        output.document(saved)
         return
-    for saved_file in saved:
-        invocation.output.sentence(Text(plain(f"{saved_file.path}  {units.format_size(saved_file.length)}")))
+    for file in saved:
+        output.sentence(Text(plain(f"{file.path}  {units.format_size(file.length)}")))
 
 
 async def share(
@@ -123,11 +161,11 @@ async def share(
     request = ShareRequest() if lifetime is None else ShareRequest(expires_in=_parse_lifetime(lifetime))
     output = invocation.output
     async with invocation.client() as client:
-        task = await resolve_name(client, task, "other" if revoke else "read_files")
+        task = await resolve_name(client, task, needs_files=not revoke)
         if revoke:
             output.say(await client.revoke_links(task))
             return
-        link = await client.share(task, msgspec.structs.replace(request, file=file or 0))
+        link = await client.share(task, replace(request, file=file or 0))
     if not output.for_people:
         output.document(link)
         return
@@ -158,41 +196,23 @@ def _qr_code(url: str) -> list[Text]:
     return [Text(line, style="black on white", no_wrap=True) for line in lines]
 
 
-async def _files_of_group(
-    client: NodeClient, group: TaskResource, path: str
-) -> tuple[list[tuple[str, TaskFileResource]], list[Path]]:
-    """Return each file with the id of its task, and where to save it. One response couldn't list all of a large group."""
-    if group.status not in ("completed", "delivering"):
-        raise Conflict(
-            f"The group is {group.status}, so files are missing. To see them: ariacluster task show {group.id}"
-        )
-    sources: list[tuple[str, TaskFileResource]] = []
-    async for task in client.each_task(group=group.id):
-        if task.status != "canceled":
-            _check_available(files := await client.files(task.id))
-            sources.extend((task.id, file) for file in files.files)
-    names = [_relative_path(file.path.removeprefix(group.dir and f"{group.dir}/")) for _, file in sources]
-    return sources, _targets_in(path, map(str, names))
-
-
-def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
-    """Return where to save each file. Raises an error if there is none, or if a name leads out of the folder."""
-    _check_available(files)
-    names, destination = [_relative_path(file.name) for file in files.files], Path(path).expanduser()
-    if len(names) == 1 and path and not path.endswith(os.sep) and not destination.is_dir():
-        return [destination]
-    return _targets_in(path, (str(name) if len(names) > 1 else name.name for name in names))
+def _choose_targets(page: TaskFilesResource, path: str) -> list[Path]:
+    """Return where to save each file of a page. `path` may be the new name of a task's only file."""
+    if page.file_count > 1:
+        return _targets_in(path, page.files)
+    destination = Path(path).expanduser()
+    if path and not path.endswith(os.sep) and not destination.is_dir():
+        return [destination for _ in page.files]
+    return _targets_in(path, [replace(file, name=_relative_path(file.name).name) for file in page.files])
 
 
 def _check_available(files: TaskFilesResource) -> None:
-    if files.node is None or not files.files:
+    if files.node is None or not files.file_count:
         raise NotFound("file_error.node_removed" if files.complete and not files.node else "The task has no files yet.")
     if not files.online:
         seen = f" It was last seen {units.format_age(files.last_seen, datetime.now(UTC))}." if files.last_seen else ""
         state = files.offline_reason or "offline"
         raise Unavailable(f"The files are on {files.node.name}, which is {state}.{seen} Try again when it is back.")
-    if len(files.files) < files.file_count:
-        raise Conflict(f"The task has too many files to list. Save them as an archive: /tasks/{files.id}/archive")
 
 
 def _relative_path(text: str) -> PurePosixPath:
@@ -202,10 +222,11 @@ def _relative_path(text: str) -> PurePosixPath:
     return name
 
 
-def _targets_in(path: str, names: Iterable[str]) -> list[Path]:
+def _targets_in(path: str, files: Sequence[TaskFileResource]) -> list[Path]:
+    """Return where to save each file in the folder `path`. Raises an error if a name leads out of it."""
     destination = Path(path).expanduser()
     # Save no hidden files: in a home folder they would configure programs. Names must also be valid on a Windows disk.
-    visible = (re.sub(r"^\.", "_", name) for name in names)
+    visible = (re.sub(r"^\.", "_", str(_relative_path(file.name))) for file in files)
     targets = [destination / name for name in portable_paths(visible)]
     for folder in {target.parent for target in targets}:
         if not Path(os.path.realpath(folder)).is_relative_to(os.path.realpath(destination)):
@@ -264,12 +285,13 @@ def _rename_without_replacing(part: Path, target: Path) -> None:
         part.unlink()
 
 
-async def _write_to_stdout(client: NodeClient, sources: list[tuple[str, TaskFileResource]]) -> None:
-    if len(sources) != 1:
-        raise Conflict(f"The task has {len(sources):,} files, but `-O -` writes only one. Give a folder instead.")
-    [(task_id, file)] = sources
-    info = await client.file_info(task_id, file.index)
-    async for block in _read(client, task_id, file.index, info, 0, lambda done, total: None):
+async def _write_to_stdout(client: NodeClient, page: TaskFilesResource, skipped: Container[int]) -> None:
+    if page.file_count > 1:
+        raise Conflict(f"The task has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead.")
+    if not page.files or (index := page.files[0].index) in skipped:
+        return
+    info = await client.file_info(page.id, index)
+    async for block in _read(client, page.id, index, info, 0, lambda done, total: None):
         written = 0
         while written < len(block):  # in a thread and unbuffered, so that Ctrl-C works while the reader pauses
             written += await asyncio.to_thread(os.write, sys.stdout.fileno(), block[written:])

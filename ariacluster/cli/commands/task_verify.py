@@ -1,7 +1,8 @@
 """`task verify`: have the nodes check all bytes of finished files, and report what they find."""
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 import msgspec
@@ -20,6 +21,7 @@ from ariacluster.cli.task_selection import find_task, read_references
 from ariacluster.cli.task_view import obstacles
 from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.client.client import MAX_IDS, NodeClient
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import LocationResource, TaskResource
@@ -44,6 +46,8 @@ class CheckedCopy(msgspec.Struct, frozen=True):
     path: str
     result: str
     reason: str = ""
+    files: list[str] = []
+    """The names of a group's latest files that were found missing or changed."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -104,28 +108,15 @@ async def verify(
 async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource]:
     """Start the checks, and return the tasks as they were before."""
     tasks = {task.id: task for task in [await find_task(client, ref) for ref in refs]}
-    before = await _expand_groups(client, tasks.values())
     for task_id in tasks:
         await client.run_action(task_id, "verify")
-    return list(before.values())
-
-
-async def _expand_groups(client: NodeClient, tasks: Iterable[TaskResource]) -> dict[str, TaskResource]:
-    """Return the tasks by id, with the downloaded files of each group in its place."""
-    found: dict[str, TaskResource] = {}
-    for task in tasks:
-        if task.group:
-            files = client.each_task(group=task.id)
-            found |= {file.id: file async for file in files if file.result or _copies(file)}
-        else:
-            found[task.id] = task
-    return found
+    return list(tasks.values())
 
 
 async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
     """Like `_start_given`, for the matching tasks that have files."""
     found = client.each_task(states=matching.status, node=matching.node or "", tags=matching.tag, q=matching.q)
-    tasks = await _expand_groups(client, [task async for task in found if task.group or _copies(task)])
+    tasks = {task.id: task async for task in found if _copies(task)}
     ids, started = list(tasks), []
     for start in range(0, len(ids), MAX_IDS):
         started += (await client.bulk_action("verify", TaskFilter(ids=ids[start : start + MAX_IDS]))).done
@@ -140,14 +131,25 @@ class Verification(Watch):
         self._before = {task.id: task for task in before}
         self._findings: dict[tuple[str, str], str] = {}
         """By task and node id."""
+        self._names: dict[tuple[str, int], str] = {}
+        """Of the lost files of groups, by task id and number."""
         self.tasks = dict(self._before)
         for task in before:
             self._note_findings(task)
 
+    async def refresh(self) -> tuple[list[TaskResource], list[TaskResource]]:
+        done, removed = await super().refresh()
+        for group in (task for task in done if task.group):
+            with suppress(AriaClusterError):  # the report then has the numbers of the files
+                for number in {number for copy in _copies(group) for number in self._lost_files(group, copy)}:
+                    page = await self._client.files(group.id, after=number - 1, limit=1)
+                    self._names |= {(group.id, file.index): file.name for file in page.files}
+        return done, removed
+
     def is_done(self, task: TaskResource) -> bool:
         if task is self._before[task.id] or any(copy.verifying and copy.online for copy in _copies(task)):
             return False
-        has_findings = any(self._finding(task, copy) for copy in _copies(task))
+        has_findings = not task.partial and any(self._finding(task, copy) for copy in _copies(task))
         return not (has_findings and any(not transfer.reason for transfer in task.transfers))
 
     def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
@@ -156,7 +158,10 @@ class Verification(Watch):
         return [task for task in seen if self.is_done(task)]
 
     def report(self, task: TaskResource) -> Report:
-        copies = [CheckedCopy(copy.node.name, copy.path, *self._result(task, copy)) for copy in _copies(task)]
+        copies = []
+        for copy in _copies(task):
+            names = [self._name(task, number) for number in self._lost_files(task, copy)] if task.group else []
+            copies.append(CheckedCopy(copy.node.name, copy.path, *self._result(task, copy), files=names))
         results = {copy.result for copy in copies} - {"unchecked"}
         reason = " ".join(obstacles(task)) if task.locations else task.reason
         return Report(task.id, task.name, bool(results) and "damaged" not in results, copies, reason)
@@ -169,7 +174,8 @@ class Verification(Watch):
         return done, sum(size for _, size in copies)
 
     def _result(self, task: TaskResource, copy: LocationResource) -> tuple[str, str]:
-        if copy.status == CopyState.DAMAGED:
+        has_lost_files = copy.status == CopyState.PARTIAL and copy.lost_files and not copy.verifying
+        if copy.status == CopyState.DAMAGED or has_lost_files:
             return "damaged", copy.reason
         if copy.verifying or copy.in_doubt or copy.status in (CopyState.AWAY, CopyState.DROPPING):
             fallback = f"{copy.node.name} is offline." if copy.verifying else "It is being deleted."
@@ -184,12 +190,20 @@ class Verification(Watch):
         if finding := self._findings.get((task.id, copy.node.id)):
             return finding
         # A small file is repaired between two requests.
-        known = next((old.lost_files for old in _copies(self._before[task.id]) if old.node.id == copy.node.id), [])
-        if copy.lost_files in (known, []):
-            return ""
-        number = copy.lost_files[-1]
-        name = task.files[number - 1].path if 0 < number <= len(task.files) else f"File {number}"
-        return f"{name} replaces a file that was missing or changed."
+        numbers = self._lost_files(task, copy)
+        return f"{self._name(task, numbers[-1])} replaces a file that was missing or changed." if numbers else ""
+
+    def _lost_files(self, task: TaskResource, copy: LocationResource) -> list[int]:
+        """Return the numbers of the files that the copy has lost, without those that were repaired before this check."""
+        known = next((old.lost_files for old in self._before[task.id].locations if old.node.id == copy.node.id), [])
+        if copy.lost_files == known:
+            return []
+        return [number for number in copy.lost_files if number not in known] or copy.lost_files[-1:]
+
+    def _name(self, task: TaskResource, number: int) -> str:
+        if 0 < number <= len(task.files):
+            return task.files[number - 1].path
+        return self._names.get((task.id, number), f"File {number}")
 
 
 class VerificationView:
@@ -239,11 +253,9 @@ class VerificationView:
 
     def _print(self, report: Report) -> None:
         self.reports.append(report)
-        # The intact files of a group would bury the others, so the summary only counts them.
-        is_intact = report.ok and all(copy.result == "intact" for copy in report.copies)
         if self._output.format == "ndjson":
             self._output.record(report)
-        elif self._output.for_people and not (is_intact and self._verification.tasks[report.id].parent):
+        elif self._output.for_people:
             for line in report_lines(report):
                 self._output.sentence(line)
 
@@ -261,6 +273,7 @@ def report_lines(report: Report) -> list[Text]:
             lines.append(
                 Text.assemble((f"  {symbol} {label}", style), plain(f"  {copy.node}:{copy.path}  {copy.reason}"))
             )
+            lines.extend(Text(plain(f"      {name}")) for name in copy.files)
     if report.reason and all(copy.reason != report.reason for copy in report.copies):
         lines.append(Text(plain(f"  {report.reason}")))
     return lines
@@ -273,4 +286,4 @@ def _summary(reports: Sequence[Report]) -> str:
 
 
 def _copies(task: TaskResource) -> list[LocationResource]:
-    return [*task.locations, *task.damaged]
+    return [*task.locations, *task.damaged, *task.partial]

@@ -11,6 +11,7 @@ import structlog
 from aiohttp import web
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound, Unavailable
+from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.task import Task, name_of
 from ariacluster.protocol import host_check, requests, resources
 from ariacluster.protocol import routes as paths
@@ -25,7 +26,7 @@ from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import end_with_lock
 from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.peers import is_from_member
-from ariacluster_node.api.request_parsing import bool_param, check_query, parse_body, split_commas
+from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body, split_commas
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import (
     FLAG,
@@ -38,9 +39,9 @@ from ariacluster_node.api.route_declarations import (
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.cluster.peer_client import PeerResponse, error_of_peer
-from ariacluster_node.files.group_files import locate
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
+from ariacluster_node.tasks.file_pages import FileQuery
 
 log = structlog.get_logger()
 
@@ -63,6 +64,15 @@ RANGE = Parameter("Range", "Part of the file: `bytes=FIRST-LAST`.", TEXT, "heade
 TOKEN = Parameter("token", "From `POST /tasks/{id}/share`.", TEXT, "path")
 NAME = Parameter("name", "Any name; it only makes the link readable.", TEXT, "path")
 FILE_NUMBERS = Parameter("files", "Numbers of the files, separated by commas. By default, all.", TEXT)
+AFTER = Parameter(
+    "after", "Only files with a higher number: `next_after` of the previous page.", integer(0, MAX_INDEX, 0)
+)
+FILE_LIMIT = Parameter("limit", "Maximum number of files on a page.", integer(1, PAGE_ENTRIES, PAGE_ENTRIES))
+FILE_STATUS = Parameter(
+    "status",
+    "Only files with this status. A page may then be short or empty although more follow.",
+    {"type": "string", "enum": [*resources.FILE_STATES]},
+)
 
 
 def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) -> None:
@@ -77,15 +87,21 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     paths.TASK_FILES,
     "List the files of a task, and where they are",
     resources.TaskFilesResource,
+    parameters=(TASK_ID, AFTER, FILE_LIMIT, FILE_STATUS),
     errors=(Unavailable,),
     scope="downloads",
 )
 async def list_files(request: web.Request) -> web.Response:
-    check_query(request, "fresh")
+    check_query(request, "after", "limit", "status", "fresh")
+    status = request.query.get("status", "")
+    if status not in ("", *resources.FILE_STATES):
+        raise InvalidInput("request.state", name=repr(status), valid=", ".join(resources.FILE_STATES), field="status")
+    forwarded = is_from_member(request)
+    query = FileQuery(int_param(request, AFTER), int_param(request, FILE_LIMIT), status)
     services = await read_services(request)
     task = services.task_actions.find(request.match_info["id"])
     with client_limits.forwarding(request):
-        return read_response(services, await request.app[FILES].list_files(task, forwarded=is_from_member(request)))
+        return read_response(services, await services.file_pages.page(task, query, forwarded=forwarded))
 
 
 @routes.operation(
@@ -102,8 +118,7 @@ async def get_file(request: web.Request) -> web.StreamResponse:
     task_id, index = full_task_id(request.match_info["id"]), _parse_index(request.match_info["index"], "index")
     check_query(request, "inline", "fresh")
     services = await read_services(request)
-    task, index = await locate(services.replica.state, services.task_actions.find(task_id), index)
-    return await _respond_with_file(request, task, index)
+    return await _respond_with_file(request, services.task_actions.find(task_id), index)
 
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
@@ -185,10 +200,9 @@ async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
     services = await write_services(request)
     task = services.task_actions.find(request.match_info["id"])
-    task, file = await locate(services.replica.state, task, body.file, "file") if body.file else (task, 0)
     with client_limits.forwarding(request):
-        await request.app[FILES].require(task, file)
-    token, expires_at = await request.app[SHARE_LINKS].create(task, file, body.expires_in)
+        await request.app[FILES].require(task, body.file)
+    token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
     # The link keeps the host name that the client used, unless that would lead other machines to themselves.
     scheme = "https" if host_check.is_https(request.scheme, request.headers) else "http"
     origin = services.local_node.member.api_url if _is_loopback(request.host) else f"{scheme}://{request.host}"

@@ -29,7 +29,7 @@ EXAMPLE = {"text": "https://example.com/a.iso\nhttps://example.com/b.iso\n", "na
     GroupPreview,
     body=GroupCreate,
     example=EXAMPLE,
-    errors=(ListingFailed, NotAFolder, Duplicate, TooManyTasks),
+    errors=(ListingFailed, NotAFolder, Duplicate),
     scope="downloads",
 )
 async def preview_group(request: web.Request) -> web.Response:
@@ -63,7 +63,7 @@ async def add_group(request: web.Request) -> web.Response:
     GroupResult,
     body=SyncRequest,
     example={"dry_run": True},
-    errors=(ListingFailed, Conflict, NotEnoughSpace, TooManyTasks),
+    errors=(ListingFailed, Conflict, NotEnoughSpace),
     scope="downloads",
 )
 async def sync_group(request: web.Request) -> web.Response:

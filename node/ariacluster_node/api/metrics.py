@@ -67,7 +67,7 @@ class Counters:
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         for before, after in applied.changes if applied else ():
-            if before is None or after is None or after.is_group:
+            if before is None or after is None:
                 continue
             if after.failures and (not before.failures or after.failures[-1] is not before.failures[-1]):
                 self.failures.labels(after.failures[-1].kind.value).inc()

@@ -22,7 +22,7 @@ from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.files.task_files import TaskFiles
-from ariacluster_node.storage.interface import BatchRequest
+from ariacluster_node.storage.interface import BatchRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
@@ -181,6 +181,13 @@ async def send_batch(request: web.Request) -> web.Response:
     return web.Response(body=msgspec.msgpack.encode(files), content_type="application/msgpack")
 
 
+@routes.post(paths.PEER_ROWS)
+async def send_rows(request: web.Request) -> web.Response:
+    require_member(request)
+    rows = await request.app[TASK_FILES].own_rows(await parse_body(request, RowsRequest))
+    return web.Response(body=msgspec.msgpack.encode(rows), content_type="application/msgpack")
+
+
 @routes.post(paths.PEER_RELAY)
 async def relay_range(request: web.Request) -> web.StreamResponse:
     require_member(request)
@@ -201,9 +208,9 @@ async def relay_range(request: web.Request) -> web.StreamResponse:
 
 
 @routes.post(paths.PEER_CHECK)
-async def check_group(request: web.Request) -> web.Response:
+async def check_copy(request: web.Request) -> web.Response:
     require_member(request)
-    await request.app[TASK_FILES].check_group(request.match_info["id"])
+    await request.app[TASK_FILES].check_copy(request.match_info["id"])
     return json_response({"message": "checked"})
 
 

@@ -23,6 +23,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
+from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import Submissions
@@ -50,6 +51,7 @@ class Services:
     groups: Groups
     bulk_actions: BulkActions
     live_details: LiveDetails
+    file_pages: FilePages
     leadership: LeadershipTransfer
     usage: UsageMeter
     speeds: SpeedHistory

@@ -183,10 +183,9 @@ async def bulk(request: web.Request) -> web.Response:
             {"type": "string", "enum": [*FILE_TYPES]},
         ),
         MIN_SIZE,
-        Parameter("name", "Only tasks, groups and files of groups with exactly this name.", TEXT),
+        Parameter("name", "Only tasks with exactly this name.", TEXT),
         Parameter("stored_on", "Only completed tasks whose files this node has: its id or name.", TEXT),
         Parameter("ids", "Only tasks with these complete ids.", COMMA_LIST),
-        Parameter("group", "A group's id lists its files. `*` lists the files of all groups in their place.", TEXT),
         SORT,
         LIMIT,
         CURSOR,
@@ -211,7 +210,6 @@ async def list_tasks(request: web.Request) -> web.Response:
             file_type=query.get("file_type", ""),
             min_size=int_param(request, MIN_SIZE),
             stored_on=query.get("stored_on", ""),
-            group=query.get("group", ""),
         )
     )
     page = await services.task_query.page(

@@ -199,7 +199,7 @@ class Aria2Downloader:
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
-        uplinks = DownloadUplinks(self._balancer, job.gid, self._notify)
+        uplinks = DownloadUplinks(self._balancer, job.group_id or job.gid, self._notify)
         uplinks.has_connection_limit = job.connections > 0
         gateway = GatewayDownload(
             session, job.folder, self._notify, throttles, counts_tries=job.counts_tries, uplinks=uplinks
@@ -300,7 +300,7 @@ class Aria2Downloader:
         elif time.monotonic() - self._needed_at > self._timings.idle_timeout:
             self._supervisor.stand_by()
         if self._supervisor.is_on_standby:
-            self._totals = Aria2Totals()
+            self._totals = Aria2Totals(relayed_speed=self._balancer.relayed_speed)  # small files need no aria2c
             return {}
         lists = await self._supervisor.rpc.multicall(_LIST_CALLS)
         found = families(entries(map(_unless_refused, lists)), self._metalink_gids())

@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind, FileEntry, Listed
+from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.storage.interface import StagedFile
@@ -53,7 +53,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     extra_bytes: int = 0
     """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
     relayed_bytes: int = 0
-    """Fetched by other nodes. They become part of `completed` a moment later."""
+    """Fetched by other nodes. They become part of `completed` a moment later. For a group, also those that it had before."""
     document: DocumentFile | None = None
     """The Metalink that its link has just led to."""
     fetched: FetchedDocument | None = None
@@ -62,6 +62,12 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """It is complete without any file, as its options ask."""
     files: tuple[StagedFile, ...] = ()
     """Once it is complete: all files that it has produced, and no others."""
+    completed_files: int = 0
+    """See `Checkpoint`."""
+    failed_files: int = 0
+    """See `Checkpoint`."""
+    result: Result | None = None
+    """Set once a group is complete. Its files are published already."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +97,10 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """See `GatewayDownload`."""
     uploaded: int = 0
     """With `seed_only`: the bytes from which aria2 continues to count."""
+    group_id: str = ""
+    """For a large file of a group: the id of its task, for which relays are chosen."""
+    group: Task | None = None
+    """Makes it the job for a whole group, which `GroupDownloads` runs instead of aria2."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 

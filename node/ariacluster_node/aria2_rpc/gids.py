@@ -29,7 +29,7 @@ def find_download(state: ClusterState, gid: str) -> Task | None:
         raise RpcError(f"Invalid GID {gid}")
     wanted = gid.lower()
     if len(wanted) < 16:
-        found = [one for one in state.tasks if one.startswith(wanted) and _is_shown(state.tasks[one])]
+        found = [one for one in state.tasks if one.startswith(wanted) and not state.tasks[one].hidden]
         found = found or [one for one in map(paired_gid, state.followed) if one.startswith(wanted)]
         if len(found) > 1:
             raise RpcError(f"GID {gid} is not unique")
@@ -37,7 +37,7 @@ def find_download(state: ClusterState, gid: str) -> Task | None:
             return None
         [wanted] = found
     task = state.tasks.get(wanted) or state.tasks.get(paired_gid(wanted))
-    if task is None or not _is_shown(task):
+    if task is None or task.hidden:
         return None
     if task.metadata and wanted == task.id:
         return Task(
@@ -51,11 +51,6 @@ def find_download(state: ClusterState, gid: str) -> Task | None:
             updated_at=task.created_at,
         )
     return task if wanted == gid_of(task) else None
-
-
-def _is_shown(task: Task) -> bool:
-    """aria2 has no groups, so its clients see only their files."""
-    return not (task.hidden or task.is_group)
 
 
 def is_metadata(state: ClusterState, download: Task) -> bool:

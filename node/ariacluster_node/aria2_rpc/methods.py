@@ -338,8 +338,7 @@ class Aria2Methods:
             return gid_of(task)
         if task.state in FINAL:
             raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
-        # The client can't see groups, so it must not make one complete without a file.
-        await self._replica.change(Cancel(task.id) if is_active(task) or task.spec.parent else Remove(task.id))
+        await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
         return gid_of(task)
 
     async def _pause(self, gid: str) -> str:
@@ -373,7 +372,7 @@ class Aria2Methods:
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
         task_ids += [task_id for task_id in state.seeding if state.tasks[task_id].seeding is seeding]
-        # The hidden files of groups are never removed, and some clients purge every minute.
+        # Hidden tasks may stay for long, and some clients purge every minute.
         commands = [command(task_id) for task_id in task_ids if task_id not in state.hidden]
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         if any(outcome and outcome.code == NoQuorum.code for outcome in outcomes):

@@ -138,8 +138,6 @@ class Client:
 
 def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
     for before, after in changes:
-        if (task := after or before) and task.is_group:
-            continue
         if before is not None:
             yield from events_of(Known(gid_of(before), aria2_status(before), before.state), after)
         elif after is not None and not after.hidden:

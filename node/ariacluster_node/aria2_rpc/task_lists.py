@@ -1,7 +1,5 @@
 """The three lists of an aria2 client: active, waiting in queue order, and stopped in order of completion."""
 
-from itertools import islice
-
 from sortedcontainers import SortedList
 
 from ariacluster.domain.task import ASSIGNED, FINAL, Seeding, Task, TaskState
@@ -15,10 +13,6 @@ from ariacluster_node.tasks.query import SortIndex
 
 MAX_STOPPED = 1_000
 """Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""
-
-MAX_DELIVERING = 1_000
-"""Number of a group's files that are listed while they wait for delivery, the oldest ones. `tellActive` has no pages, and a
-whole group waits if its target is offline."""
 
 RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
 """States that are always active: clients take the files as soon as a download is complete."""
@@ -74,12 +68,7 @@ class TaskLists:
     def active(self) -> list[Task]:
         """Return the running tasks in order of submission."""
         state = self._replica.state
-        seqs = [seq for task_state in ASSIGNED for seq in state.by_state[task_state]]
-        seqs += (
-            seq for seq, task_id in state.rows.by_state[TaskState.DELIVERING].items() if task_id not in state.groups
-        )
-        for files in state.groups.values():
-            seqs += islice(files.by_state[TaskState.DELIVERING], MAX_DELIVERING)
+        seqs = [seq for task_state in (*ASSIGNED, TaskState.DELIVERING) for seq in state.by_state[task_state]]
         seqs += (task.seq for task in self._seeders())
         tasks = (state.tasks[state.order[seq]] for seq in sorted(seqs))
         return [task for task in tasks if is_active(task)]

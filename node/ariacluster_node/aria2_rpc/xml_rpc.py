@@ -9,7 +9,7 @@ import xmlrpc.client
 from typing import Any
 from xml.parsers import expat
 
-from ariacluster.domain.xml_chunks import parse_in_chunks
+from ariacluster.xml_chunks import parse_in_chunks
 from ariacluster_node.api.request_parsing import MAX_VALUES, count_values
 from ariacluster_node.aria2_rpc.bounded_response import Delimiters, Response, Syntax
 from ariacluster_node.aria2_rpc.errors import RpcError

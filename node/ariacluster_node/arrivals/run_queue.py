@@ -3,6 +3,7 @@
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -11,18 +12,23 @@ from ariacluster_node.state.commands import RecordIncident
 
 _SETUP = """
 PRAGMA synchronous = EXTRA;
-CREATE TABLE IF NOT EXISTS arrived (manifest TEXT PRIMARY KEY, task TEXT NOT NULL) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS runs (number INTEGER PRIMARY KEY AUTOINCREMENT, report BLOB, at INTEGER, arrival BLOB);
+CREATE TABLE IF NOT EXISTS arrived (key TEXT PRIMARY KEY, task TEXT NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS runs (number INTEGER PRIMARY KEY AUTOINCREMENT, report BLOB, at INTEGER, arrival BLOB, key TEXT);
+CREATE TABLE IF NOT EXISTS pages (key TEXT, page INTEGER, paths BLOB, PRIMARY KEY (key, page));
 """
 
 
 class Arrival(msgspec.Struct, frozen=True):
-    """A task or group with its file or folder, and all its files. Paths are relative to the download folder."""
+    """A task whose files have arrived. All paths are relative to the download folder."""
 
     task: str
     name: str
     path: str
-    files: list[str]
+    """Its file or folder."""
+    key: str
+    """Identifies this version of its files."""
+    files: list[str] = []
+    """Empty for a group, which may have millions; see `RunQueue.add_page`."""
 
 
 class RunQueue:
@@ -32,18 +38,37 @@ class RunQueue:
         self.path = path
 
     def arrived(self) -> dict[str, str]:
-        """Return the id of the task for each manifest that needs no further run."""
+        """Return the id of the task for each `Arrival.key` that needs no further run."""
         with self._transaction() as database:
-            return dict(database.execute("SELECT manifest, task FROM arrived"))
+            database.execute("DELETE FROM pages WHERE key NOT IN (SELECT key FROM runs)")  # left by a crash
+            return dict(database.execute("SELECT key, task FROM arrived"))
 
-    def add(self, manifests: Mapping[str, str], arrivals: Iterable[Arrival] = ()) -> None:
+    def add(self, keys: Mapping[str, str], arrivals: Iterable[Arrival] = ()) -> None:
         with self._transaction() as database:
-            database.executemany("INSERT OR IGNORE INTO arrived VALUES (?, ?)", manifests.items())
-            database.executemany("INSERT INTO runs (arrival) VALUES (?)", zip(map(msgspec.msgpack.encode, arrivals)))
+            database.executemany("INSERT OR IGNORE INTO arrived VALUES (?, ?)", keys.items())
+            runs = ((msgspec.msgpack.encode(arrival), arrival.key) for arrival in arrivals)
+            database.executemany("INSERT INTO runs (arrival, key) VALUES (?, ?)", runs)
 
-    def forget(self, manifests: Iterable[str]) -> None:
+    def add_page(self, key: str, page: int, paths: list[str]) -> None:
+        """Store some files of a group before its arrival is added."""
         with self._transaction() as database:
-            database.executemany("DELETE FROM arrived WHERE manifest = ?", zip(manifests))
+            values = key, page, msgspec.msgpack.encode(paths)
+            database.execute("INSERT OR REPLACE INTO pages VALUES (?, ?, ?)", values)
+
+    def files_of(self, arrival: Arrival) -> Iterator[str]:
+        """Yield all paths. No transaction stays open in between, because it would hold up new arrivals."""
+        yield from arrival.files
+        for page in count():
+            with self._transaction() as database:
+                query = "SELECT paths FROM pages WHERE key = ? AND page = ?"
+                row = database.execute(query, (arrival.key, page)).fetchone()
+            if row is None:
+                return
+            yield from msgspec.msgpack.decode(row[0], type=list[str])
+
+    def forget(self, keys: Iterable[str]) -> None:
+        with self._transaction() as database:
+            database.executemany("DELETE FROM arrived WHERE key = ?", zip(keys))
 
     def next_run(self) -> tuple[int, Arrival] | None:
         with self._transaction() as database:
@@ -63,6 +88,7 @@ class RunQueue:
 
     def remove(self, number: int) -> None:
         with self._transaction() as database:
+            database.execute("DELETE FROM pages WHERE key IN (SELECT key FROM runs WHERE number = ?)", (number,))
             database.execute("DELETE FROM runs WHERE number = ?", (number,))
 
     @contextmanager

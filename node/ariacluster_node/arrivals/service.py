@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.task import CopyState, Task, TaskState, name_of
+from ariacluster.domain.listing import StoredListing, numbers_of_page
+from ariacluster.domain.task import CopyState, Result, Task, TaskState, name_of
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.arrivals.run_queue import Arrival, RunQueue
@@ -23,6 +24,7 @@ from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, in_turns, run_all, until_next
+from ariacluster_node.tasks.listings import Listings
 
 log = structlog.get_logger()
 
@@ -33,31 +35,44 @@ _BEGUN = {"begun": ""}
 
 
 def has_arrived(task: Task | None, folder: str) -> bool:
-    """Return whether the task is completed, and its files are in the folder to stay. For a group, ask its files, too."""
+    """Return whether the task is completed, and its files are in the folder to stay."""
     if task is None or task.state is not TaskState.COMPLETED:
         return False
     stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED}
     if (own := stored.pop(folder, None)) is None:
-        return task.is_group
+        return False
     # The downloader's copy of a single task is surplus after the delivery, but stays if `copies` needs it.
-    is_leaving = own.is_temporary if task.spec.parent else may_drop(task, folder, stored)
+    is_leaving = own.surplus if task.listing else may_drop(task, folder, stored)
     return not is_leaving and all(copy.replaces != folder for copy in task.copies)
+
+
+def _key_of(task: Task, result: Result) -> str:
+    """Return `Arrival.key`. A group keeps its manifest when a sync or a retry brings new files."""
+    return f"{result.manifest}/{result.attempt}" if task.listing else result.manifest
+
+
+def _top_path(task: Task, files: list[str]) -> str:
+    """Return the task's file or folder. The disk may have needed other names than the task has."""
+    common = os.path.commonprefix([f"{path}/" for path in files])  # noqa: RUF071 (a partial name is cut off below)
+    depth = (f"{task.spec.dir}/{task.spec.out or '_'}".lstrip("/")).count("/") + 1
+    return "/".join(common.split("/")[:-1][:depth])
 
 
 class Arrivals:
     """Runs across changes of the node's cluster, so that a merge doesn't interrupt the command."""
 
-    def __init__(self, settings: Settings, replica: Replica, stored_files: StoredFiles, clock: Clock) -> None:
+    def __init__(
+        self, settings: Settings, replica: Replica, stored_files: StoredFiles, listings: Listings, clock: Clock
+    ) -> None:
         self._settings = settings
         self._replica = replica
         self._stored_files = stored_files
+        self._listings = listings
         self._clock = clock
         self._queue = RunQueue(settings.data_folder / "arrivals.sqlite")
         self._arrived: dict[str, str] = {}
         self._due: dict[str, Task] = {}
         """Whole tasks, because a client may remove one as soon as it is completed."""
-        self._due_files: dict[str, list[Task]] = {}
-        """The files of the groups among them, for the same reason."""
         self._must_scan = True
         self._changed, self._queued = WakeEvent(), WakeEvent()
         self._is_enabled = bool(settings.on_arrival) and not settings.witness
@@ -75,13 +90,9 @@ class Arrivals:
     def _on_applied(self, applied: ApplyResult | None) -> None:
         self._must_scan |= applied is None
         folder = self._stored_files.folder
-        due: dict[str, Task] = {}
         for before, after in applied.changes if applied else ():
-            is_new = has_arrived(after, folder) and not has_arrived(before, folder)
-            if after and is_new and (whole := self._replica.state.tasks.get(after.spec.parent or after.id)):
-                due[whole.id] = whole
-        self._due |= due
-        self._due_files |= {task.id: files for task in due.values() if (files := self._files_if_whole(task))}
+            if after and has_arrived(after, folder) and not has_arrived(before, folder):
+                self._due[after.id] = after
         if self._due or self._must_scan:
             self._changed()
 
@@ -100,7 +111,6 @@ class Arrivals:
 
     async def _queue_arrivals(self) -> None:
         due, self._due = self._due, {}
-        due_files, self._due_files = self._due_files, {}
         if self._must_scan:
             self._must_scan = False
             due |= self._replica.state.tasks
@@ -109,66 +119,70 @@ class Arrivals:
         arrivals = []
         async for known in in_turns(due.values()):
             task = self._replica.state.tasks.get(known.id, known)
-            parts = await self._arrived_parts(task, due_files.get(task.id))
-            manifests = {
-                part.result.manifest: part.id
-                async for part in in_turns(parts)
-                if part.result and part.result.manifest not in self._arrived
-            }
-            if not manifests:
+            result = task.result if has_arrived(task, self._stored_files.folder) else None
+            if task.listing and task.id in self._arrived:
+                await self._skip_old_group(task, result)
+            if result is None or (key := _key_of(task, result)) in self._arrived:
                 continue
-            if await self._stored_files.from_manifests(partial(self._has_new_files, manifests)):
-                arrivals.append(await self._describe(task, parts))
-            new |= manifests
+            if task.listing:
+                try:
+                    arrivals.append(await self._describe_group(task, task.listing, key))
+                except AriaClusterError:  # a listing that no node can send now must not hold up other arrivals
+                    if task.id in self._replica.state.tasks:
+                        self._due[task.id] = task
+                    continue
+            elif await self._stored_files.from_manifests(partial(self._is_new, task.id, result.manifest)):
+                arrivals.append(await self._describe(task, result))
+            new[key] = task.id
         if new:
             await self._add(new, arrivals)
 
-    def _has_new_files(self, tasks: dict[str, str], manifests: Manifests) -> bool:
-        """Files that this node has downloaded alone get another manifest if the cluster has downloaded them, too."""
-        heads = manifests.heads_of(*tasks.values())
-        return bool(tasks.keys() - {head.id for head in heads if head.former_id in self._arrived})
+    async def _skip_old_group(self, group: Task, result: Result | None) -> None:
+        """Handle a group whose manifest is older than the setting: only a version that is complete now needs no run."""
+        if result:
+            await self._add({_key_of(group, result): group.id}, [])
+        await self._forget([group.id])
 
-    async def _add(self, manifests: dict[str, str], arrivals: list[Arrival]) -> None:
-        await finish_in_thread(self._queue.add, manifests, arrivals)
-        self._arrived |= manifests
+    def _is_new(self, task_id: str, manifest: str, manifests: Manifests) -> bool:
+        """Files that this node has downloaded alone get another manifest if the cluster has downloaded them, too."""
+        return not any(head.id == manifest and head.former_id in self._arrived for head in manifests.heads_of(task_id))
+
+    async def _add(self, keys: dict[str, str], arrivals: list[Arrival]) -> None:
+        await finish_in_thread(self._queue.add, keys, arrivals)
+        self._arrived |= keys
         self._queued()
 
     async def _forget_removed(self, due: dict[str, Task]) -> None:
         removed = self._replica.committed.removed_ids
         gone = [one async for one, task in in_turns(self._arrived.items()) if task in removed and task not in due]
-        await finish_in_thread(self._queue.forget, gone)
-        for manifest in gone:
-            del self._arrived[manifest]
+        await self._forget(gone)
 
-    async def _arrived_parts(self, task: Task, files: list[Task] | None) -> list[Task]:
-        """Return a single task, or the tasks of a group's files, if all have arrived."""
-        if task.spec.parent:
-            return []
-        parts = (files or self._files_if_whole(task)) if task.is_group else [task]
-        async for part in in_turns(parts):
-            if not has_arrived(part, self._stored_files.folder):
-                return []
-        return parts
+    async def _forget(self, keys: list[str]) -> None:
+        await finish_in_thread(self._queue.forget, keys)
+        for key in keys:
+            del self._arrived[key]
 
-    def _files_if_whole(self, group: Task) -> list[Task]:
-        state, folder = self._replica.state, self._stored_files.folder
-        files = state.groups.get(group.id) if group.state is TaskState.COMPLETED else None
-        if not (files and files.stored.get(folder) == files.kept.get(folder) == len(files.ids)):
-            return []
-        return list(map(state.tasks.__getitem__, state.file_ids(group.id)))
+    async def _describe(self, task: Task, result: Result) -> Arrival:
+        files = [file.path for file in task.files_in(task.copy_in(self._stored_files.folder))]
+        if len(files) < result.file_count:
+            findings = await self._stored_files.look(result.manifest)
+            files = [file.path for file in findings.files.values()]
+        return Arrival(task.id, name_of(task), await finish_in_thread(_top_path, task, files), result.manifest, files)
 
-    async def _describe(self, task: Task, parts: list[Task]) -> Arrival:
-        files: list[str] = []
-        async for part in in_turns(parts):
-            paths = [file.path for file in part.files_in(part.copy_in(self._stored_files.folder))]
-            if part.result and len(paths) < part.result.file_count:
-                findings = await self._stored_files.look(part.result.manifest)
-                paths = [file.path for file in findings.files.values()]
-            files += paths
-        # The paths are those on this disk, which may have needed other names than the task has.
-        common = await finish_in_thread(os.path.commonprefix, [f"{path}/" for path in files])
-        depth = (f"{task.spec.dir}/{task.spec.out or '_'}".lstrip("/")).count("/") + 1
-        return Arrival(task.id, name_of(task), "/".join(common.split("/")[:-1][:depth]), files)
+    async def _describe_group(self, group: Task, listing: StoredListing, key: str) -> Arrival:
+        """Store the group's files page by page. The listing has their paths if a removal has already taken the manifest."""
+        tops: list[str] = []
+        for index in range(len(listing.pages)):
+            stored = (await self._stored_files.look(group.id, numbers_of_page(index))).files
+            paths = [
+                stored[number].path if number in stored else f"{group.spec.path}/{entry.path}"
+                for number, entry in (await self._listings.page(listing, index)).items()
+                if not entry.is_dropped
+            ]
+            await finish_in_thread(self._queue.add_page, key, index, paths)
+            if paths:
+                tops.append(_top_path(group, paths))
+        return Arrival(group.id, name_of(group), _top_path(group, tops), key)
 
     async def _work(self) -> None:
         while True:
@@ -213,18 +227,21 @@ class Arrivals:
     def _prepare(self, arrival: Arrival) -> dict[str, str] | None:
         """Write the list of files, which may be too long for a variable, and return the variables. None if a file is gone."""
         root, listing = self._settings.download_folder, self._settings.data_folder / "arrived-files"
-        paths = [root / path for path in arrival.files]
-        # The paths come from the log, so a member could have named any file.
-        if not paths or not all(
-            path.is_relative_to(root) and ".." not in path.parts and path.exists() for path in paths
-        ):
+        file_count = 0
+        with listing.open("wb") as output:
+            for path in map(root.joinpath, self._queue.files_of(arrival)):
+                # The paths come from the log, so a member could have named any file.
+                if not path.is_relative_to(root) or ".." in path.parts or not path.exists():
+                    return None
+                output.write(bytes(path) + b"\0")
+                file_count += 1
+        if not file_count:
             return None
-        listing.write_bytes(b"".join(bytes(path) + b"\0" for path in paths))
         return {
             "DOWNLOAD_ID": arrival.task,
             "DOWNLOAD_NAME": arrival.name,
             "DOWNLOAD_PATH": str(root / arrival.path),
-            "DOWNLOAD_FILE_COUNT": str(len(paths)),
+            "DOWNLOAD_FILE_COUNT": str(file_count),
             "DOWNLOAD_FILE_LIST": str(listing),
         }
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, ConfigError, Forbidden, NoLeader, StartFailed
+from ariacluster.domain.errors import AriaClusterError, ConfigError, Conflict, Forbidden, NoLeader, StartFailed
 from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster.node_settings import Settings
@@ -15,6 +15,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION
 from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
@@ -136,6 +137,8 @@ class Bootstrap:
         response = await self._peer_client.request_join(api_address, channel.member, request)
         if key and not pinned and not channel.proven_key("response", response.proof, [key]):
             raise Forbidden("join.unproven", address=api_address)
+        if response.command_version < OLDEST_COMMAND_VERSION:
+            raise Conflict("join.cluster_too_old", address=api_address)
         return response
 
     def create_membership(self, lock: Lock | None = None, *, recovered_from: str = "") -> Membership:

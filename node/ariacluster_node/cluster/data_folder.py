@@ -14,14 +14,14 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from ariacluster.client.local_nodes import TOKEN_FILE
-from ariacluster.domain.errors import StartFailed
+from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_tls import Identity, create_identity
 
 _PRIVATE_FILE = 0o600
 _PRIVATE_FOLDER = 0o700
-_FORMAT = 4
+_FORMAT = 5
 """Version of the data folder's format."""
 
 _LOG_FILES = "log-" + "[0-9]" * 12
@@ -90,7 +90,10 @@ class DataFolder:
         self._lock: int | None = None
 
     async def lock(self) -> None:
-        """Make the folder (0700 if it is new) and take it for this process until `unlock` or the process ends."""
+        """Make the folder (0700 if it is new) and take it for this process until `unlock` or the process ends.
+
+        Raises `ConfigError` for the folder of an older version, which stays as it is.
+        """
         await asyncio.to_thread(self._acquire_lock)
 
     async def unlock(self) -> None:
@@ -173,6 +176,8 @@ class DataFolder:
         if self._lock is not None:
             return
         path = self.path / "node.lock"
+        if os.access(self.path / "identity.json", os.R_OK):
+            self._load("identity.json", _Versioned)  # Check the format first, because locking writes to the folder.
         try:
             if not self.path.is_dir():
                 self.path.parent.mkdir(parents=True, exist_ok=True)
@@ -280,9 +285,9 @@ class DataFolder:
             if version > _FORMAT:
                 raise StartFailed(f"{path} was written by a newer Aria Cluster (format {version}); run that one.")
             if version < _FORMAT:
-                raise StartFailed(
-                    f"{path} was written by an older Aria Cluster (format {version}), whose log this one does not read. "
-                    "Start with an empty data folder, or let that version finish its downloads first."
+                raise ConfigError(
+                    f"The data folder {self.path} is from an older Aria Cluster, so rename it and start again: "
+                    "your downloaded files stay, but the node starts without its tasks, settings and cluster."
                 )
             return msgspec.json.decode(data, type=type)
         except FileNotFoundError:

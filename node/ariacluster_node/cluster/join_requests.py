@@ -15,7 +15,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.cluster_commands import check_admission
-from ariacluster_node.state.commands import Admit, Invite
+from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Invite
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
@@ -80,7 +80,7 @@ class JoinRequests:
             predecessors={},
         )
         proof = channel.prove("response", self._proven_key(request, channel))
-        return JoinResponse(membership, proof, own.predecessors.get(request.from_cluster))
+        return JoinResponse(membership, proof, own.predecessors.get(request.from_cluster), me.command_version)
 
     @property
     def _membership(self) -> Membership:
@@ -115,7 +115,7 @@ class JoinRequests:
             raise Conflict("join.other_name", name=own.cluster_name, field="cluster_name")
         if self._local_node.leaving or state.successor is not None:
             raise NotReady("cluster.merging")
-        if node.command_version < state.command_version:
+        if node.command_version < max(state.command_version, OLDEST_COMMAND_VERSION):
             raise Conflict("join.too_old", version=node.version, node=node.name, field="version")
         if request.from_cluster and not self._replica.ready:
             raise NotReady("cluster.catching_up")

@@ -46,7 +46,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_overview,
     encode,
 )
-from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, SmallFile
+from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, Rows, RowsRequest
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
@@ -118,8 +118,8 @@ class FilesKind(StrEnum):
 
 
 class FilesRef(NamedTuple):
-    """Files on another node. `version`: the id of their manifest, or the number of the attempt. `folder`: the one that must
-    have them for a proof."""
+    """Files on another node. `version`: the id of their manifest, the number of the attempt, or the path of a group's
+    running file. `folder`: the one that must have them for a proof."""
 
     task_id: str
     kind: FilesKind
@@ -193,8 +193,8 @@ class PeerClient(Protocol):
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         """Fetch what the aria2c of that node reports about a running task."""
 
-    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
-        """List the files of a task that are on that node."""
+    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
+        """List the files of a task that are on that node. `query`: that of the URL, with its `?`."""
 
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
@@ -217,14 +217,17 @@ class PeerClient(Protocol):
     async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
         """See `Source.digests`. Errors as `read_data`."""
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
         """See `StoredFiles.small_files`."""
 
-    async def check_group(self, api_address: str, group_id: str) -> None:
-        """Return once that node has checked its copies of the group's files, and reported what is wrong with them."""
+    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+        """See `StoredFiles.rows`."""
+
+    async def check_copy(self, api_address: str, task_id: str) -> None:
+        """Return once that node has checked its copy of the task, and reported what is wrong with it."""
 
     async def check_shared(self, api_address: str, folder: str) -> None:
-        """Like `check_group`, for the files that the folder with this id has, too."""
+        """Like `check_copy`, for the files that the folder with this id has, too."""
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
@@ -389,8 +392,8 @@ class HttpPeerClient:
         reply = await self._request("GET", api_address, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
         return _decode(reply.body, LiveResource, api_address)
 
-    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
-        path = routes.TASK_FILES.format(id=task_id)
+    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
+        path = routes.TASK_FILES.format(id=task_id) + query
         reply = await self._request("GET", api_address, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
         return _decode(reply.body, TaskFilesResource, api_address)
 
@@ -465,23 +468,36 @@ class HttpPeerClient:
             raise Unavailable("peer.wrong_length", address=api_address)
         return reply.body
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
+        return await self._query(
+            api_address, routes.PEER_BATCH, request, dict[int, bytes], BLOCK_TIMEOUT, 2 * MAX_BATCH_BYTES
+        )
+
+    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+        timeout = DESCRIBE_TIMEOUT if request.proof_in else BLOCK_TIMEOUT
+        return await self._query(api_address, routes.PEER_ROWS, request, Rows, timeout, MAX_LISTING)
+
+    async def _query(
+        self,
+        api_address: str,
+        path: str,
+        request: object,
+        kind: type[T],
+        timeout: aiohttp.ClientTimeout,
+        max_bytes: int,
+    ) -> T:
+        """Post JSON, and decode the MessagePack of the response."""
+        data = msgspec.json.encode(request)
         reply = await self._request(
-            "POST",
-            api_address,
-            routes.PEER_BATCH,
-            data=msgspec.json.encode(request),
-            content_type="application/json",
-            timeout=BLOCK_TIMEOUT,
-            max_bytes=2 * MAX_BATCH_BYTES,
+            "POST", api_address, path, data=data, content_type="application/json", timeout=timeout, max_bytes=max_bytes
         )
         try:
-            return msgspec.msgpack.decode(reply.body, type=dict[str, SmallFile])
+            return msgspec.msgpack.decode(reply.body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise Unavailable("peer.incompatible", address=api_address, error=error) from None
 
-    async def check_group(self, api_address: str, group_id: str) -> None:
-        path = routes.PEER_CHECK.format(id=group_id)
+    async def check_copy(self, api_address: str, task_id: str) -> None:
+        path = routes.PEER_CHECK.format(id=task_id)
         await self._request("POST", api_address, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
 
     async def check_shared(self, api_address: str, folder: str) -> None:

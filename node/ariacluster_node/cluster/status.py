@@ -144,6 +144,8 @@ class OnlyCopies:
 
 
 def _holders_of(task: Task) -> _Holders:
+    if task.listing and not task.attempt:  # a group has its copies before it has any file
+        return _Holders((), ())
     safe = (copy.folder for copy in task.copies if copy.state is CopyState.STORED and not copy.surplus)
     return _Holders(tuple(occupied_folders(task)), tuple(safe))
 
@@ -201,8 +203,8 @@ class ClusterStatus:
             node=NamedId(self._local_node.member.id, self._local_node.member.name),
             cluster=self.cluster(),
             active_workers=len(online),
-            total_tasks=len(state.rows.ids),
-            tasks_by_status={task_state.value: count for task_state, count in state.rows.states.items()},
+            total_tasks=len(state.tasks),
+            tasks_by_status={task_state.value: len(state.by_state[task_state]) for task_state in TaskState},
             system_load=round(100 * used / slots, 1) if slots else 0.0,
             download_speed=sum(node.download_speed for node in nodes),
             upload_speed=sum(node.upload_speed for node in nodes),

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import psutil
 
-from ariacluster.domain.errors import StartFailed
+from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.messages import to_text
@@ -134,6 +134,8 @@ class DataFolderInfo(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str = ""
     membership: Membership | None = None
     damage: str = ""
+    is_outdated: bool = False
+    """An older version has written it, so a backup would not help."""
 
 
 class DownloadFolder(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,6 +161,8 @@ async def inspect_data(path: Path) -> DataFolderInfo:
             node_id = (await data_folder.identity()).node_id
         membership = await data_folder.membership()
         await data_folder.check_log(membership)
+    except ConfigError as error:
+        return DataFolderInfo(folder=folder, damage=error.detail, is_outdated=True)
     except StartFailed as error:
         return DataFolderInfo(folder=folder, node_id=node_id, membership=membership, damage=error.detail)
     except OSError as error:
@@ -172,6 +176,8 @@ def evaluate_data(data: DataFolderInfo, cluster: str) -> list[Finding]:
     folder = data.folder
     if unusable := _evaluate_folder(DATA, "data folder", "--data", folder):
         return [unusable]
+    if data.is_outdated:
+        return [problem(DATA, data.damage, "")]
     if data.damage:
         return [
             problem(

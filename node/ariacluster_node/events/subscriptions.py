@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import heapq
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import chain, islice
@@ -332,10 +332,10 @@ class EventHub:
         self._summaries = fresh
 
     def _fastest(self, count: int) -> list[Task]:
-        """Return the fastest downloads of the cluster, the fastest first. A group counts as one."""
+        """Return the fastest downloads of the cluster, the fastest first."""
         state = self._replica.state
-        running = (
-            (state.tasks.get(task.spec.parent, task).id, progress.speed)
+        speeds = {
+            task_id: progress.speed
             for node, (report, _) in self._node_status.reports().items()
             if self._node_status.view(node).online
             for task_id, progress in report.tasks.items()
@@ -343,11 +343,7 @@ class EventHub:
             and (task := state.tasks.get(task_id)) is not None
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
-        )
-        # Small files finish before they report a speed, but their group is still active.
-        speeds = Counter({group.id: 0 for group in state.all_groups() if group.state is TaskState.DOWNLOADING})
-        for task_id, speed in running:
-            speeds[task_id] += speed
+        }
         return [state.tasks[task_id] for task_id in heapq.nlargest(count, speeds, key=lambda one: (speeds[one], one))]
 
     async def _send_tasks(self, is_tick: bool) -> None:
@@ -383,7 +379,7 @@ class EventHub:
         task, sent = self._replica.state.tasks.get(task_id), self._sent_tasks.get(task_id)
         if task is None:
             return task_id not in self._missing
-        if sent is None or task is not sent.task or task.is_group:  # a group also changes with its files
+        if sent is None or task is not sent.task:
             return True
         if self._node_status.progress(task.node, task_id) != sent.progress:
             return True

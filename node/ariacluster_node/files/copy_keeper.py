@@ -6,11 +6,9 @@ nodes that share a folder, one is the keeper of each copy (`Folder.keeper`); all
 
 import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum
-from functools import partial
 from itertools import islice
 from math import inf
 from typing import NamedTuple
@@ -20,17 +18,16 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, NoLeader, NotFound, NotReady, UnknownOutcome, explain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
-from ariacluster.messages import shorten, to_text
+from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_batches import CopyBatch, fits_batch
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.state.commands import SetFolder
-from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
-from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_FILES, Source
+from ariacluster_node.storage.interface import BLOCK_BYTES, Source
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.system.clock import Clock
@@ -63,8 +60,6 @@ PASS_ON_S = 0.5
 TASKS_PER_STEP = 200
 """Tasks that are looked at before others get a turn on the event loop, and that share the fsync of a removal."""
 
-BATCH_PAUSE_S = 0.05
-"""Seconds between two batches, in which the next one fills."""
 
 HASH_REST = 2
 """While downloads or transfers run, the hasher rests this many times as long as it has worked."""
@@ -128,11 +123,8 @@ class CopyKeeper:
         """Tasks that are downloaded again within one attempt, so that files from before an edit may be left."""
         self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
         self._running: dict[str, _Running] = {}
-        self._new_batch = partial(CopyBatch, replica, files, peers, bandwidth)
-        self._for_batch: OrderedDict[str, None] = OrderedDict()
-        self._in_batch: dict[str, Task] = {}
-        self._wake_batches = WakeEvent()
         self._again: set[str] = set()
+        self._tried_to_hash: set[tuple[str, str]] = set()
         self._pauses: dict[str, _Pause] = {}
         self._removed: dict[str, None] = {}
         self._slow_removals: asyncio.Queue[str] = asyncio.Queue()
@@ -150,7 +142,6 @@ class CopyKeeper:
                 for loop in (
                     self._watch_folder,
                     self._audit,
-                    self._run_batches,
                     self._obey_removals,
                     self._obey_slow_removals,
                     self._hash,
@@ -175,27 +166,25 @@ class CopyKeeper:
         """Note that the worker is done with these tasks. Usually, the table knows all about their files."""
         for task_id in task_ids:
             task = self._replica.state.tasks.get(task_id)
-            if task is None or task.attempt > 1 or task_id in self._restarted or self._has_work(task):
+            if task is None or task.attempt > 1 or task.listing or task_id in self._restarted or self._has_work(task):
                 self.notice([task_id])
             if task is not None and self._replica.is_assigned_here(task):
                 self._restarted.add(task_id)
             else:
                 self._restarted.discard(task_id)
 
-    async def refresh(self, task: Task) -> None:
-        """Check the task's copy, and let the table know what is wrong with it. If that takes long, it happens later."""
+    async def refresh(self, task: Task, timeout: float | None = REFRESH_S) -> None:
+        """Check the task's copy, and let the table know what is wrong with it. After `timeout` seconds, it happens later."""
         copy = task.copy_in(self._files.folder)
-        if (
-            task.result
-            and copy
-            and copy.state not in (CopyState.WANTED, CopyState.DROPPING)
-            and self.work.is_keeper(task)
-        ):
+        if task.result and copy and copy.state not in (*INCOMPLETE, CopyState.DROPPING) and self.work.is_keeper(task):
             try:
-                async with asyncio.timeout(REFRESH_S):
+                async with asyncio.timeout(timeout):
                     await self.work.check(task)
             except (AriaClusterError, TimeoutError):
                 self.notice([task.id])
+            except asyncio.CancelledError:
+                self.notice([task.id])  # The check goes on, and makes the next one quick.
+                raise
 
     async def refresh_all(self, task_ids: list[str]) -> None:
         """Like `refresh`, for many tasks, but wait for the end. Raises `AriaClusterError`."""
@@ -210,9 +199,9 @@ class CopyKeeper:
                 task.result.manifest: (task, copy)
                 for task in map(self._replica.state.tasks.get, task_ids[start : start + TASKS_PER_STEP])
                 if task and task.result and (copy := task.copy_in(self._files.folder))
-                if copy.state not in (CopyState.WANTED, CopyState.DROPPING) and not copy.surplus
+                if copy.state not in (*INCOMPLETE, CopyState.DROPPING) and not copy.surplus
             }
-            intact = await self._files.intact_among(copies)
+            intact = await self._files.intact_among(key for key, (task, _) in copies.items() if not task.listing)
             suspects = [
                 task for key, (task, copy) in copies.items() if key not in intact or copy.state is not CopyState.STORED
             ]
@@ -245,9 +234,12 @@ class CopyKeeper:
         """Return bytes for the next node of a chain, once they have arrived here. That node decides how long it waits."""
         deadline = _now() + MAX_PAUSE_S
         while (task := self._replica.state.tasks.get(ref.task_id)) and _now() < deadline:
-            copy, transfer = task.copy_in(self._files.folder), self.work.transfers.get(task.id)
+            copy, transfer = task.copy_in(self._files.folder), self.work.transfer_of(task.id, number)
             if task.result and copy and copy.state is CopyState.STORED:
                 return await self._files.read(task.result.manifest, number, offset, length)
+            if task.listing and transfer is None:
+                with suppress(NotFound):  # The file may have been published already.
+                    return await self._files.read(task.id, number, offset, length)
             # The transfer may begin or end meanwhile.
             with suppress(TimeoutError, AriaClusterError):
                 async with asyncio.timeout(PASS_ON_S):
@@ -281,6 +273,7 @@ class CopyKeeper:
         old, new = before.copy_in(folder), after.copy_in(folder)
         has_new_files = after.result is not None and (is_new or after.result is not before.result)
         if has_new_files and new and after.result and after.result.total_bytes > BLOCK_BYTES:
+            self._tried_to_hash.discard((after.id, after.result.manifest))
             self._wake_hasher()
         if has_new_files and after.attempt > 1:  # a former member may have left a partial file
             self._wake_remover()
@@ -368,9 +361,6 @@ class CopyKeeper:
                 self._again.add(task_id)
                 if running.lane is not _Lane.CHECK and running.goal != self._goal_of(task):
                     running.work.cancel()
-            elif task_id in self._in_batch or (task and fits_batch(task) and task_id not in self._pauses):
-                self._for_batch[task_id] = None
-                self._wake_batches()
             elif task is None:
                 self._removed[task_id] = None
                 self._wake_remover()
@@ -403,13 +393,20 @@ class CopyKeeper:
         copy = task.copy_in(self._files.folder)
         if copy is None or not (copy.job or copy.verify) or not self.work.is_keeper(task):
             return _Lane.CHECK
-        if copy.verify and task.result:
+        if copy.verify and (task.result or task.listing):
             return _Lane.VERIFY
         if not (copy.job and folders_of(self._replica.state.members)[copy.folder].takes_files):
+            return _Lane.CHECK
+        if task.listing and (task.state is TaskState.CANCELED or self._runs_here(task)):
             return _Lane.CHECK
         if task.result is None or task.result.total_bytes <= BLOCK_BYTES:
             return _Lane.SMALL if task.result else _Lane.FOLLOW
         return _Lane.RULE if copy.job is CopyJob.RULE else _Lane.JOB
+
+    def _runs_here(self, task: Task) -> bool:
+        """Return whether a node of this folder is downloading the task."""
+        member = self._replica.state.members.get(task.assigned_to or "")
+        return member is not None and member.folder == self._files.folder
 
     def _goal_of(self, task: Task | None) -> object:
         lane = task and self._lane_of(task)
@@ -421,50 +418,13 @@ class CopyKeeper:
             for task_id in list(islice(waiting, max(0, room))):
                 del waiting[task_id]
                 task = self._replica.state.tasks.get(task_id)
-                if (
-                    task is None
-                    or task_id in self._running
-                    or task_id in self._in_batch
-                    or self._lane_of(task) is not lane
-                ):
+                if task is None or task_id in self._running or self._lane_of(task) is not lane:
                     self.notice([task_id])
                 elif not self._is_paused(task_id):
                     work = group.create_task(self._run(task.id, lane))
                     work.add_done_callback(lambda _, task_id=task_id: self._on_done(task_id))  # type: ignore[misc]
                     self._running[task_id] = _Running(lane, self._goal_of(task), work)
                 self._wake()
-
-    async def _run_batches(self) -> None:
-        while True:
-            await self._wake_batches.wait(IDLE_INTERVAL_S, at_least=BATCH_PAUSE_S)
-            self._fill_batch()
-            batch = self._new_batch()
-            try:
-                if self._in_batch and self._may_work:
-                    await batch.run(list(self._in_batch.values()))
-            except Exception as error:  # each task gets its own try, which shows whose error it is
-                log.info("batch of copies failed", reason=to_text(explain(error)))
-            finally:
-                for task in (task for task in self._in_batch.values() if task.id not in batch.done):
-                    if task.id not in self._for_batch or task is self._replica.state.tasks.get(task.id):
-                        self._lanes[self._lane_of(task)][task.id] = None
-                        self._for_batch.pop(task.id, None)
-                self._in_batch = {}
-                self._wake()
-
-    def _fill_batch(self) -> None:
-        room = MAX_BATCH_BYTES
-        for task_id in list(islice(self._for_batch, MAX_BATCH_FILES)):
-            task = self._replica.state.tasks.get(task_id)
-            if task is None or task_id in self._running or not fits_batch(task):
-                self.notice([task_id])
-            elif (room := room - task.result_bytes) >= 0:
-                self._in_batch[task_id] = task
-            else:
-                break
-            del self._for_batch[task_id]
-        if self._for_batch:
-            self._wake_batches()
 
     def _on_done(self, task_id: str) -> None:
         running = self._running.pop(task_id, None)
@@ -490,10 +450,14 @@ class CopyKeeper:
         copy, is_keeper = task.copy_in(self._files.folder), self.work.is_keeper(task)
         if task.kept_manifests and (copy is None or copy.state is CopyState.WANTED):
             await self.work.adopt(task)
+        if copy and copy.state is CopyState.PARTIAL and lane is _Lane.VERIFY:
+            await self.work.verify_partial(task, copy)
+            return
         if copy and lane in _FETCHING:
             await self.work.fetch(task, copy)
             return
-        if not (copy and copy.job and is_keeper):
+        # A running group puts its files together in the same place.
+        if not (copy and copy.job and is_keeper) and not (task.listing and self._runs_here(task)):
             await self.work.discard(task.id)
         if task.result is None:
             return
@@ -502,7 +466,7 @@ class CopyKeeper:
             await self._files.finish_publishing(task.result.manifest)
             await self.work.check(task)
         elif copy and is_keeper and copy.state is not CopyState.WANTED:
-            if copy.state is not CopyState.DROPPING:
+            if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
                 await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.work.drop(task, copy, self._fresh_arrivals(task.id))
@@ -571,7 +535,7 @@ class CopyKeeper:
                 if manifests and await self._files.is_staged(task_id):
                     continue  # the worker notices it again when it is done
                 if with_data:
-                    checked = [await self._files.check(one.id, Depth.SURE, max_bytes=max_bytes) for one in manifests]
+                    checked = [await self._files.survey(one.id, Depth.SURE, max_bytes=max_bytes) for one in manifests]
                     if any(findings.unsure for findings in checked):
                         self._slow_removals.put_nowait(task_id)
                         continue
@@ -607,7 +571,7 @@ class CopyKeeper:
             if self._replica.state.load_of(self._replica.node_id) or self._bandwidth.is_sending:
                 await asyncio.sleep(HASH_REST * worked)
 
-        tried: set[tuple[str, str]] = set()
+        tried = self._tried_to_hash
         while True:
             await self._wake_hasher.wait(IDLE_INTERVAL_S)
             with suppress(AriaClusterError):

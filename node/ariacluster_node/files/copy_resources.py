@@ -5,8 +5,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from msgspec.structs import replace
-
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import message, message_or_text, text_fields
@@ -16,19 +14,16 @@ from ariacluster_node.files import copy_placement
 from ariacluster_node.files.copy_scheduler import free_space
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
-from ariacluster_node.state.cluster_state import ClusterState, CopyFlag
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import WantCopy
 from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
-    copies_with_files,
     folders_of,
     senders_of,
     size_of,
     stored_bytes,
-    target_folders,
 )
-from ariacluster_node.state.group_commands import awaits_confirmation
 from ariacluster_node.system.status_report import Progress
 
 
@@ -44,15 +39,13 @@ class CopyResources:
 
     def describe(self, task: Task) -> tuple[str, dict[str, Any]]:
         """Return what the task's files wait for, if anything, and the fields of `TaskResource` about them."""
-        if task.is_group:
-            return self._describe_group(task)
         if task.source and task.state is TaskState.DOWNLOADING and (source := self._state.tasks.get(task.source)):
             return message("copy.from", nodes=[member.name for member in senders_of(source, self._folders)]), {}
         if not task.copies and task.result is None:
             return "", {}
         if task.is_dry_run:
             return "file_error.dry_run", {}
-        locations, damaged = self._locations([(task, copy) for copy in task.copies])
+        locations, damaged = self._locations(task, HAS_FILES), self._locations(task, [CopyState.DAMAGED])
         unavailable = _unavailable(locations, damaged) if task.result else ""
         transfers = self._transfers(task, unavailable)
         fields: dict[str, Any] = {
@@ -66,113 +59,22 @@ class CopyResources:
             and (needs_download(task, self._folders) or any(copy.error or copy.left_out for copy in task.copies)),
             "can_cancel_copies": task.delivery_due or any(copy.job >= CopyJob.USER for copy in task.copies),
         }
+        if task.listing and task.result is None:
+            fields["can_cancel_copies"] = False  # canceling would end the whole download
+            fields["partial"] = self._locations(task, [CopyState.PARTIAL])
         if (best := locations or damaged) and all(place.node.id != task.node or place.surplus for place in best):
             fields |= _node_fields(best[0].node)
         return unavailable or self._reason(task, transfers) if task.result else "", fields
 
-    def _describe_group(self, group: Task) -> tuple[str, dict[str, Any]]:
-        """Describe each folder by its totals and one typical file, so that the number of files doesn't matter."""
-        files, tasks = self._state.groups[group.id], self._state.tasks
-        locations, damaged = self._group_locations(group)
-        transfers = [self._group_transfer(group, folder) for folder in self._receivers(group)]
-        flags = {flag for folder, flag in files.flagged if folder in self._folders}
-        # During a move or a repair, it may be that no folder is whole although every file exists.
-        moving = (tasks[one] for folder in self._folders if (one := files.example(folder, CopyFlag.JOB)))
-        has_source = bool(locations) or any(copies_with_files(task, self._folders) for task in moving)
-        is_lost = group.state is TaskState.COMPLETED and not has_source
-        fields: dict[str, Any] = {
-            "locations": locations,
-            "damaged": damaged,
-            "transfers": transfers,
-            "stored_bytes": sum(files.bytes_by_folder.get(folder, 0) for folder in self._folders),
-            "delivering": group.state is TaskState.DELIVERING
-            or (has_source and any(one.reachable for one in transfers)),
-            "can_retry_copies": is_lost
-            or (group.state in DOWNLOADED and bool(flags & {CopyFlag.ERROR, CopyFlag.LEFT_OUT})),
-            "can_cancel_copies": group.state in DOWNLOADED and CopyFlag.CANCELABLE in flags,
-        }
-        if best := locations or damaged:
-            fields |= _node_fields(best[0].node)
-        if group.state not in DOWNLOADED:
-            return "", fields
-        if is_lost:
-            return _unavailable([], damaged) if damaged else "group.lost", fields
-        return (_unavailable(locations, []) if locations else "") or self._group_reason(group, transfers), fields
-
-    def _group_reason(self, group: Task, transfers: list[TransferResource]) -> str:
-        if transfers:
-            return self._reason(group, transfers)
-        if awaits_confirmation(self._state, group):
-            return "group.checking"
-        files = self._state.groups[group.id]
-        left_out = max((files.example(folder, CopyFlag.LEFT_OUT) for folder in self._folders), default="")
-        task = self._state.tasks.get(files.first(TaskState.DELIVERING) or left_out or files.first(TaskState.COMPLETED))
-        return self.describe(task)[0] if task else ""
-
-    def _group_locations(self, group: Task) -> tuple[list[LocationResource], list[LocationResource]]:
-        """Return the nodes that have the whole folder, its targets first, and those that have lost files of it."""
-        files, targets = self._state.groups[group.id], target_folders(group, self._folders)
-        copies = []
-        for folder in sorted(self._folders, key=lambda folder: folder not in targets):
-            example = files.example(folder, CopyFlag.DAMAGED)
-            if group.state in DOWNLOADED and files.count_in(folder) == len(files.ids):
-                example = files.example(folder, CopyFlag.AWAY, CopyFlag.VERIFY) or next(iter(files.ids.values()), "")
-            if (task := self._state.tasks.get(example)) and (copy := task.copy_in(folder)):
-                copies.append((task, copy))
-
-        def of_folder(place: LocationResource) -> LocationResource:
-            path = posixpath.join(self._state.members[place.node.id].download_folder, group.spec.path)
-            return replace(place, path=path, lost_files=[], verified_bytes=0)
-
-        locations, damaged = self._locations(copies)
-        return list(map(of_folder, locations)), list(map(of_folder, damaged))
-
-    def _receivers(self, group: Task) -> list[str]:
-        """Return the folders that have jobs for files of the group, or are about to get some from the leader."""
-        files = self._state.groups[group.id]
-        planned = target_folders(group, self._folders) if files.by_state[TaskState.DELIVERING] else []
-        if files.copy_rules.keys() == {str(group.spec.copies)}:
-            ranking = copy_placement.rank_folders(self._state, group.id, self._folders, self._free)
-            planned += copy_placement.chosen_folders(group, self._folders, ranking or [])
-        lacking = [
-            folder
-            for folder in planned
-            if files.count_in(folder) + len(files.flagged.get((folder, CopyFlag.LEFT_OUT), ())) < files.downloaded_count
-        ]
-        return list(dict.fromkeys([*lacking, *(one for one in self._folders if files.example(one, CopyFlag.JOB))]))
-
-    def _group_transfer(self, group: Task, folder: str) -> TransferResource:
-        files = self._state.groups[group.id]
-        reports = (self._nodes[one.id].view.report for one in self._folders[folder].members if one.id in self._nodes)
-        jobs = files.flagged.get((folder, CopyFlag.JOB), ())
-        running = {
-            task_id: progress
-            for report in filter(None, reports)
-            for task_id, progress in report.copies.items()
-            if progress.active and task_id in jobs
-        }
-        example = next(iter(running), "") or files.example(folder, CopyFlag.ERROR, CopyFlag.JOB, CopyFlag.DAMAGED)
-        task = self._state.tasks.get(example, group)
-        unavailable = _unavailable(*self._locations([(task, copy) for copy in task.copies])) if task.result else ""
-        transfer = self._transfer(task, task.copy_in(folder) or Copy(folder=folder), unavailable)
-        done = files.bytes_by_folder.get(folder, 0) + sum(one.completed for one in running.values())
-        return replace(
-            transfer,
-            completed_bytes=min(done, group.size),
-            total_bytes=group.size,
-            speed=sum(one.speed for one in running.values()) if transfer.reachable else 0,
-        )
-
-    def _locations(self, copies: list[tuple[Task, Copy]]) -> tuple[list[LocationResource], list[LocationResource]]:
-        """Return the locations of the copies that have all files, and those of the damaged ones."""
-        places = [
-            (copy.state in HAS_FILES, self._location(task, copy, member))
-            for task, copy in copies
-            if copy.state is not CopyState.WANTED and copy.folder in self._folders
+    def _locations(self, task: Task, states: Sequence[CopyState]) -> list[LocationResource]:
+        """Return the locations of the copies in these states."""
+        return [
+            self._location(task, copy, member)
+            for copy in task.copies
+            if copy.state in states and copy.folder in self._folders
             for member in sorted(self._folders[copy.folder].members, key=lambda member: member.id != task.node)
             if member.id in self._nodes
         ]
-        return [place for is_whole, place in places if is_whole], [place for is_whole, place in places if not is_whole]
 
     def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
         view, reason = self._nodes[member.id].view, ("" if copy.job else copy.error) or copy.damage
@@ -185,7 +87,9 @@ class CopyResources:
         tops = {"/".join(file.path.split("/")[:depth]) for file in files}
         if len(files) == 1:
             tops = {files[0].path}
-        progress = self._progress(task, self._folders[copy.folder].keeper(task))
+        if task.listing:
+            tops = {task.spec.path}
+        progress = self._progress(task, self._folders[copy.folder].node_for(task))
         return LocationResource(
             node=NamedId(member.id, member.name),
             path=posixpath.join(member.download_folder, tops.pop() if len(tops) == 1 else task.spec.dir).rstrip("/"),
@@ -205,17 +109,20 @@ class CopyResources:
         """Return the jobs, and those that the leader is about to add, deliveries first."""
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
         with suppress(Exception):  # the leader reports a fault in one task's plan; it must not end a list of all tasks
-            ranking = copy_placement.rank_folders(self._state, task.spec.parent, self._folders, self._free)
-            for one in (
-                copy_placement.plan(task, self._folders, self._free, ranking) if task.id in self._state.watched else ()
-            ):
+            for one in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
                 if isinstance(one, WantCopy):
                     jobs.setdefault(one.folder, Copy(folder=one.folder, job=one.job))
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
-        return [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
+        transfers = [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
+        if task.listing and task.result is None:
+            # The keepers of a group have their jobs from the start, also the one that downloads the files itself.
+            is_running = task.state is TaskState.DOWNLOADING
+            others = (transfer for transfer in transfers if transfer.node.id != task.assigned_to)
+            return [transfer for transfer in others if is_running or transfer.status != "waiting"]
+        return transfers
 
     def _transfer(self, task: Task, copy: Copy, unavailable: str) -> TransferResource:
-        member = self._folders[copy.folder].keeper(task)
+        member = self._folders[copy.folder].node_for(task)
         node, progress = self._nodes.get(member.id), self._progress(task, member)
         obstacle = ""
         if node is None or not node.view.online:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterable
-from functools import cache
 from itertools import islice
 
 import structlog
@@ -15,12 +14,12 @@ from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.commands import Command, Dismiss, WantCopy
-from ariacluster_node.state.file_locations import Folders, folders_of, has_duties, size_of
+from ariacluster_node.state.file_locations import folders_of, has_duties, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import WakeEvent, in_turns
+from ariacluster_node.system.concurrency import WakeEvent
 
 log = structlog.get_logger()
 
@@ -53,20 +52,17 @@ class CopyScheduler:
         self._node_status = node_status
         self._errors = TaskErrors(replica)
         self._due: set[str] = set()
-        self._lacking: dict[str, str] = {}
-        """The tasks that lack copies, each with the id of its row in lists."""
+        self._lacking: dict[str, None] = {}
+        """The tasks that lack copies."""
         self._available: set[str] | None = None
         self._next_full_check = 0.0
-        self._chosen: dict[str, set[str]] = {}
-        """The folders that got the `copies` of each group at the last decision."""
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
     def problems(self) -> list[str]:
         """Return a message for the status if tasks have fewer copies than they ask for."""
-        rows = dict.fromkeys(self._lacking.values())
-        names = [name_of(task) for task in map(self._replica.state.tasks.get, islice(rows, MAX_NAMED)) if task]
-        return [message("copy.lacking", n=len(rows), names=names)] if names else []
+        names = [name_of(task) for task in map(self._replica.state.tasks.get, islice(self._lacking, MAX_NAMED)) if task]
+        return [message("copy.lacking", n=len(self._lacking), names=names)] if names else []
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -98,44 +94,28 @@ class CopyScheduler:
         if now >= self._next_full_check or available != self._available:
             if not self._next_full_check or available != self._available:
                 due.update(state.watched)
-                self._chosen.clear()
             self._next_full_check, self._available = now + FULL_CHECK_S, available
             due.update(self._lacking)
-            async for task in in_turns(map(state.tasks.get, list(state.hidden))):
-                if task and not task.spec.parent:  # the files of a group stay hidden
-                    due.add(task.id)
+            due.update(state.hidden)
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             if commands := self._decide(task_ids[start : start + TASKS_PER_STEP], free, leads):
                 await self._errors.propose(commands)
             await asyncio.sleep(0)
 
-    def _rank(self, group_id: str, folders: Folders, free: dict[str, int]) -> list[str] | None:
-        """Return the group's ranking. If another folder is to keep the group now, all its files are due."""
-        state = self._replica.state
-        ranking = copy_placement.rank_folders(state, group_id, folders, free)
-        if ranking and isinstance(count := state.tasks[group_id].spec.copies, int):
-            chosen = set(ranking[:count])
-            if self._chosen.setdefault(group_id, chosen) != chosen:
-                self._chosen[group_id] = chosen
-                self._due.update(state.groups[group_id].ids.values())
-                self._wake()
-        return ranking
-
     def _decide(self, task_ids: list[str], free: dict[str, int], leads: bool) -> list[Command]:
         """Return the commands for these tasks, and subtract their new copies from `free`."""
         state = self._replica.state
         folders = folders_of(state.members)
         commands: list[Command] = []
-        ranking_of = cache(lambda group_id: self._rank(group_id, folders, free))
         for task_id in task_ids:
             with self._errors.guard(task_id):
                 if (task := state.tasks.get(task_id)) and copy_placement.lacks_copies(task, folders):
-                    self._lacking[task_id] = task.spec.parent or task_id
+                    self._lacking[task_id] = None
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:
-                    commands += (planned := copy_placement.plan(task, folders, free, ranking_of(task.spec.parent)))
+                    commands += (planned := copy_placement.plan(task, folders, free))
                     for folder in free.keys() & {one.folder for one in planned if isinstance(one, WantCopy)}:
                         free[folder] -= size_of(task)
                     if task.hidden and not has_duties(task, self._clock.now()):

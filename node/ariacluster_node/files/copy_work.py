@@ -2,9 +2,11 @@
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,17 +15,20 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.file_names import portable_name
+from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import Naming, naming_of
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
+from ariacluster.domain.name_conflicts import TAKEN_AWAY, naming_of
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
+from ariacluster_node.files.group_copy import GroupCopy, HasOriginal
+from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy
+from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
 from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.file_locations import (
+    INCOMPLETE,
     Folders,
     copy_hash,
     differing_paths,
@@ -34,13 +39,16 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
-from ariacluster_node.storage.interface import Listing
-from ariacluster_node.storage.manifests import Manifest, Manifests
+from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
+from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
 from ariacluster_node.storage.stored_files import Depth, Findings, Proof, StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from ariacluster_node.system.status_report import Progress
 
 log = structlog.get_logger()
+
+MAX_GROUP_ROUNDS = 3
+"""Times that a copy of a group fetches what it lacks. A program that takes its files away must not cause endless transfers."""
 
 MAX_TRANSFERS = 2
 """Transfers that fetch at the same time. One doesn't always fill a link; more would only delay each other."""
@@ -68,7 +76,10 @@ class CopyWork:
         self._peers = peers
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self.context = TransferContext(replica, files, peers, bandwidth, self._slots)
+        self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
+        self._offered: set[tuple[str, str, int]] = set()
         self._unpublished: dict[str, _Fetched] = {}
         """Kept for the next try, which would otherwise read all bytes again."""
         self._differing: set[tuple[str, str]] = set()
@@ -76,15 +87,24 @@ class CopyWork:
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of the transfers and verifications by task id."""
-        return {task_id: Progress(attempt=0, completed=done) for task_id, done in self._verified.items()} | {
-            task_id: Progress(attempt=0, completed=one.completed, total=one.total, speed=one.speed, active=True)
-            for task_id, one in self.transfers.items()
-            if one.is_active
-        }
+        progress = {task_id: Progress(attempt=0, completed=done) for task_id, done in self._verified.items()}
+        for task_id, transfer in self.transfers.items():
+            if transfer.is_active:
+                progress[task_id] = Progress(
+                    attempt=0, completed=transfer.completed, total=transfer.total, speed=transfer.speed, active=True
+                )
+        return progress | {task_id: copy.progress() for task_id, copy in self._group_copies.items()}
+
+    def transfer_of(self, task_id: str, number: int) -> Transfer | None:
+        """Return the transfer that brings this file of the task, if one is running."""
+        if task_id not in self._group_copies:
+            return self.transfers.get(task_id)
+        begun = self._group_copies[task_id].transfer.begun.get(number)
+        return begun.transfer if begun else None
 
     def is_keeper(self, task: Task) -> bool:
         folder = self._folders().get(self._files.folder)
-        return folder is not None and folder.keeper(task).id == self._replica.node_id
+        return folder is not None and folder.node_for(task).id == self._replica.node_id
 
     # -- check ----------------------------------------------------------------------------------------------------
 
@@ -98,7 +118,7 @@ class CopyWork:
                 self._verified[task.id] = self._verified.get(task.id, 0) + length
 
         try:
-            findings = await self._files.check(task.result.manifest, depth, on_read=on_read)
+            findings = await self._files.survey(task.result.manifest, depth, on_read)
             if reread:
                 await self._files.hash(task.result.manifest)
             await self._report(task, findings, verified=reread, **report)
@@ -106,6 +126,17 @@ class CopyWork:
             if reread:
                 self._verified.pop(task.id, None)
         return findings
+
+    async def verify_partial(self, group: Task, copy: Copy) -> None:
+        """Read the files that this folder has of an unfinished group, and report those that are missing or changed."""
+        lost: dict[int, AriaClusterError] = {}
+        for numbers in await self._files.pages(group.id):
+            files, faults, _ = await self._files.check(group.id, Depth.FULL, numbers=numbers)
+            published = ((number, fault) for number, fault in faults.items() if files[number].path)
+            lost.update(islice(published, MAX_LOST_FILES - len(lost)))
+        damage = shorten(next((fault.message for fault in lost.values()), ""), MAX_MESSAGE_CHARS)
+        report = replace(unchanged_report(group, copy), damage=damage, lost_files=tuple(lost), verified=True)
+        await self._replica.propose([report])
 
     async def _report(self, task: Task, findings: Findings, **fields: Any) -> None:
         """Report the findings about the copy as it is in `task`. The cluster refuses them if that has changed since."""
@@ -148,6 +179,12 @@ class CopyWork:
 
     async def fetch(self, task: Task, copy: Copy) -> None:
         """Do the copy's job: get the files that it lacks. Return without them if no node can send them now."""
+        if task.listing:
+            try:
+                await self._fetch_group(task, copy)
+            except HasOriginal as found:
+                await self._offer_original(task, found)
+            return
         manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
         if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
             # They have arrived once, whatever the user has done with them since.
@@ -158,12 +195,6 @@ class CopyWork:
         if manifest:
             if not (findings := await self._files.check(manifest.id)).faults:  # a repair may be tried very often
                 findings = await self._files.check(manifest.id, depth)
-            if task.spec.listed:
-                manifest = replace(manifest, naming=replace(self._naming(task, copy), overwrites=False))
-                file = manifest.files[0]
-                if not findings.faults and file.path.rpartition("/")[2] not in (file.name, portable_name(file.name)):
-                    await self._files.restore_name(manifest, self._naming(task, copy))
-                    findings = await self._files.check(manifest.id)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
@@ -173,14 +204,14 @@ class CopyWork:
             return
         incoming = await self._files.incoming_folder(task.id, manifest.dir if manifest else task.spec.dir)
         fetched = await self._fetch(task.id, incoming, numbers)
-        if manifest is None and not task.spec.listed:  # a group's file replaces those of other attempts anyway
+        if manifest is None:
             await self._clear_other_attempts(self._current(task.id))
         # This node may have been cut off, and the task removed or its job given to another node of this folder.
         await self._replica.sync()
         task = await self._still_wanted(task, fetched, is_new=manifest is None)
         assert task.result is not None
         self._unpublished[task.id] = fetched
-        naming = self._naming(task, copy)
+        naming = naming_of(task, is_destination=copy.job is CopyJob.DELIVERY)
         new = Manifest(
             id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir, naming=naming
         )
@@ -201,9 +232,53 @@ class CopyWork:
                 with suppress(AriaClusterError):  # a copy with a number is better than none
                     await self.drop_other_attempt(task, head.id)
 
-    def _naming(self, task: Task, copy: Copy) -> Naming:
-        group = self._replica.state.tasks.get(task.spec.parent)
-        return naming_of(task, group, is_destination=copy.job is CopyJob.DELIVERY)
+    async def _fetch_group(self, task: Task, copy: Copy) -> None:
+        if task.result is None:
+            with self._copying(task) as group_copy:
+                try:
+                    await group_copy.follow()
+                except Unavailable as error:  # The downloader's trouble is not this copy's.
+                    raise (NotReady if error.message.startswith(SOURCE_ERROR) else Unavailable)(error.message) from None
+            return
+        if copy.state not in INCOMPLETE:
+            # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+            depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE
+            findings = await self._files.survey(task.id)
+            if findings.files and not findings.faults:
+                findings = await self._files.survey(task.id, depth)
+            is_whole = bool(findings.files) and not findings.faults
+            await self._report(task, findings, arrived=is_whole)
+            if is_whole:
+                return
+            task = self._current(task.id)
+        for _ in range(MAX_GROUP_ROUNDS):
+            with self._copying(task) as group_copy:
+                if task.result is None or not await group_copy.match_result():
+                    return
+                findings = await self._files.survey(task.id, Depth.SURE)
+            if not findings.faults:
+                current = self._current(task.id)
+                if current.result and current.attempt == task.attempt:
+                    log.info("copy arrived", task=task.id)
+                    await self._report(current, findings, arrived=True)
+                return
+        raise Conflict(TAKEN_AWAY)
+
+    async def _offer_original(self, group: Task, found: HasOriginal) -> None:
+        """Run the group again, so that its downloader takes the file from this folder. Once must be enough."""
+        if (key := (group.id, found.file.name, found.file.attempt)) not in self._offered:
+            await self._replica.change(Sync(group.id, group.spec, spec_hash(group.spec)))
+            self._offered.add(key)
+        elif group.result:
+            raise found
+
+    @contextmanager
+    def _copying(self, group: Task) -> Iterator[GroupCopy]:
+        self._group_copies[group.id] = GroupCopy(self.context, group, lambda: self._upstream(group.id))
+        try:
+            yield self._group_copies[group.id]
+        finally:
+            del self._group_copies[group.id]
 
     async def adopt(self, task: Task) -> None:
         """Make the files of one of `Task.kept_manifests` this folder's copy, if they have the bytes of the task's result."""
@@ -289,9 +364,10 @@ class CopyWork:
             if copy.folder == self._files.folder:
                 break
             if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
-                keeper = folders[copy.folder].keeper(task)
+                keeper = folders[copy.folder].node_for(task)
                 is_limited = keeper.limits.download_limit or keeper.limits.upload_limit
-                if copy.state in (CopyState.WANTED, CopyState.STORED) and not (is_limited or copy.original):
+                is_downloader = copy.original or (task.listing is not None and keeper.id == task.node)
+                if copy.state in (*INCOMPLETE, CopyState.STORED) and not (is_limited or is_downloader or copy.surplus):
                     chain.insert(0, keeper)
         return chain
 
@@ -302,20 +378,23 @@ class CopyWork:
         assert task.result is not None
         others = [folder for folder in self._stored(task) if folder != copy.folder]
         if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
-            if copy.state is CopyState.DROPPING or copy.error:  # the deletion is off, so the copy counts again
+            if copy.state is CopyState.DROPPING or (
+                copy.error and copy.state is not CopyState.PARTIAL
+            ):  # the deletion is off, so the copy counts again
                 await self.check(task, error="")
             return
-        own = await self._contents(task.result.manifest)
-        files, faults, _ = await self._files.look(task.result.manifest)
-        if doubted := next((file for number, file in files.items() if file.is_doubted and number not in faults), None):
-            raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
-        kept, proof = await self._proof(task, others, own, arrivals)
-        try:
-            await self._replica.change(DropCopy(task.id, copy.folder, kept))
-        except NotFound:  # the task has been removed, see `drop_removed`
-            if not arrivals.keys() >= set(kept):
-                raise
-        await self.delete(task.id, task.result.manifest, proof)
+        # A proof is valid for a minute, so each page of a group gets its own.
+        for numbers in await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]:
+            own = await self._contents(task.result.manifest, numbers)
+            if doubted := next((file for file in own.values() if file.is_doubted), None):
+                raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
+            kept, proof = await self._proof(task, others, own, arrivals)
+            try:
+                await self._replica.change(DropCopy(task.id, copy.folder, kept))
+            except NotFound:  # the task has been removed, see `drop_removed`
+                if not arrivals.keys() >= set(kept):
+                    raise
+            await self.delete(task.id, task.result.manifest, proof, numbers)
         await self._files.from_manifests(
             lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
         )
@@ -332,7 +411,8 @@ class CopyWork:
     async def drop_removed(self, task: Task, arrivals: Mapping[str, float]) -> None:
         """Finish the delivery of a task that was removed from the list the moment it was completed, as importers do."""
         if task.result and may_drop(task, self._files.folder, arrivals):
-            proof = Proof(await self._contents(task.result.manifest), min(arrivals.values()) + PROOF_S)
+            own = await self._contents(task.result.manifest)
+            proof = Proof(_digests_of(own), min(arrivals.values()) + PROOF_S)
             await self.delete(task.id, task.result.manifest, proof)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
@@ -346,10 +426,6 @@ class CopyWork:
             raise NotReady("file_error.outdated")  # the error brings another try when a lost node is back
         own = await self._contents(manifest_id)
         _, proof = await self._proof(task, stored, own, {}, needed=1)
-        old = await self._files.from_manifests(lambda manifests: manifests.get(manifest_id))
-        was_temporary = old and task.spec.listed and not old.naming.is_exact
-        if old and was_temporary and old.attempt <= task.outdated_attempt:
-            proof = proof._replace(contents=own)
         await self._replica.sync()  # otherwise that attempt might be the newer one
         if self._current(task.id).result != task.result:
             return
@@ -368,26 +444,32 @@ class CopyWork:
             raise next(iter(findings.faults.values()))
 
     async def _proof(
-        self, task: Task, folders: Sequence[str], own: set[bytes], arrivals: Mapping[str, float], needed: int = 0
+        self,
+        task: Task,
+        folders: Sequence[str],
+        own: Mapping[int, ManifestFile],
+        arrivals: Mapping[str, float],
+        needed: int = 0,
     ) -> tuple[tuple[str, ...], Proof]:
         """Return enough folders whose copies are intact, and the files of `own` that all of them have. `arrivals`: when the
         files have just arrived in folders, which is as good as a check. A user may take them away from there at once."""
         needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
-        fingerprints: set[str] = set()
+        contents, fingerprints = _digests_of(own), set[str]()
         for folder in folders:
             if len(proven) < needed and folder not in proven:
                 try:
-                    listing = await self._proven_listing(task, folder)
+                    theirs = await self._proven_files(task, folder, own)
                 except AriaClusterError as refusal:
                     error = refusal
                     continue
-                proven[folder], own = time.time(), own & {file.digests for file in listing.files}
-                fingerprints.update(file.fingerprint for file in listing.files)
+                proven[folder] = time.time()
+                contents &= theirs.keys()
+                fingerprints.update(*theirs.values())
         if len(proven) < max(1, needed):
             raise Unavailable("copy.unproven", error=error.message)
-        return tuple(proven), Proof(own, min(proven.values()) + PROOF_S, fingerprints)
+        return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
 
     async def _proven_listing(self, task: Task, folder: str) -> Listing:
         """Return the files of the copy in `folder` with all their digests, once its keeper has found them intact."""
@@ -395,17 +477,54 @@ class CopyWork:
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
         ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
-        return await self._peers.fetch_listing(nodes.keeper(task).api_address, ref)
+        return await self._peers.fetch_listing(nodes.node_for(task).api_address, ref)
 
-    async def _contents(self, manifest_id: str) -> set[bytes]:
-        """Check and hash the files, and return the digests of those that are intact."""
+    async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
+        """Return the digests for which the copy in `folder` is proof, with the fingerprints of its files."""
+        proven: dict[bytes, set[str]] = defaultdict(set)
+        if task.listing is None:
+            for file in (await self._proven_listing(task, folder)).files:
+                proven[file.digests].add(file.fingerprint)
+            return proven
+        by_name = {row.name: row for row in own.values()}
+        async for theirs in self._proven_rows(task, folder, own):
+            if (row := by_name.get(theirs.file.name)) is None:
+                continue
+            if theirs.fault:
+                raise Conflict(theirs.fault)
+            is_replaced = _supersedes(theirs.file, row)
+            proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
+        return proven
+
+    async def _proven_rows(self, group: Task, folder: str, own: Mapping[int, ManifestFile]) -> AsyncIterator[FileRow]:
+        """Yield checked rows of the copy in `folder`, among them those for the files of `own`."""
+        if (nodes := self._folders().get(folder)) is None:
+            raise NotReady("file_error.outdated")
+        address = nodes.node_for(group).api_address
+        request = RowsRequest(task=group.id, first=min(own, default=1), proof_in=folder)
+        page = await self._peers.fetch_rows(address, request)
+        if not page.last:
+            raise self._files.unknown()
+        if all(page.rows[number].file.name == own[number].name for number in own.keys() & page.rows.keys()):
+            for row in page.rows.values():
+                yield row
+            return
+        # A node without a leader has synced the group, too, and the two listings have numbered their new files differently.
+        for first in range(1, page.last + 1, PAGE_ENTRIES):
+            for row in (await self._peers.fetch_rows(address, replace(request, first=first))).rows.values():
+                yield row
+
+    async def _contents(self, manifest_id: str, numbers: range = ALL_NUMBERS) -> dict[int, ManifestFile]:
+        """Check and hash the files, and return those that are intact, or whose older version a crash may have left."""
         await self._files.hash(manifest_id)
-        files, faults, _ = await self._files.check(manifest_id, Depth.SURE)
-        return {file.digests for number, file in files.items() if number not in faults and file.is_hashed}
+        files, faults, _ = await self._files.check(manifest_id, Depth.SURE, numbers=numbers)
+        return {number: file for number, file in files.items() if number not in faults or file.replaces}
 
-    async def delete(self, task_id: str, manifest_id: str, proof: Proof | None = None) -> None:
+    async def delete(
+        self, task_id: str, manifest_id: str, proof: Proof | None = None, page: range | None = None
+    ) -> None:
         """Delete checked files for a tombstone or with proof, and say in the history if changed ones stay."""
-        kept = await self._files.delete(manifest_id, proof)
+        kept = await self._files.delete(manifest_id, proof, page)
         log.debug("files deleted", task=task_id, kept=len(kept))
         if kept:
             await self.record(Kind.FILES_KEPT, kept[0])
@@ -427,6 +546,20 @@ class CopyWork:
         if (task := self._replica.state.tasks.get(task_id)) is None:
             raise NotReady("file_error.outdated")
         return task
+
+
+def _supersedes(winner: ManifestFile, row: ManifestFile) -> bool:
+    """Return whether a file of a group's result is proof enough for another version of it, which a keeper would replace.
+
+    A user has asked for the newer version, or two attempts have fetched a file that has changed in between.
+    """
+    if winner.name != row.name or winner.changed_at < row.changed_at:
+        return False
+    return winner.changed_at > row.changed_at or winner.attempt != row.attempt
+
+
+def _digests_of(files: Mapping[int, ManifestFile]) -> set[bytes]:
+    return {file.digests for file in files.values() if file.is_hashed or file.replaces}
 
 
 def unchanged_report(task: Task, copy: Copy) -> ReportCopy:

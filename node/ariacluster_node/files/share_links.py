@@ -3,8 +3,8 @@
 A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
 So every node can check it, only its expiry is stored, and locking ends all links. The signature includes the
 task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
-leads to files that were downloaded again. Likewise, a link to a group ends when a sync changes the group. Revoking a group's
-links includes those of its files.
+leads to files that were downloaded again. A group keeps its manifest, so its links end when a sync or a retry has
+brought new files.
 """
 
 import hmac
@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.task import Task, name_of
-from ariacluster_node.files.group_files import whole_folders
 from ariacluster_node.state.commands import RecordShare, RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -42,23 +41,15 @@ class ShareLinks:
         self._key = key
 
     async def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
-        """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
-        if task.is_group:
-            whole_folders(self._replica.state, task)
-        elif task.result is None:
-            raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
-        elif task.is_dry_run:
-            raise NotFound("file_error.dry_run")
-        elif file > task.result.file_count:
-            raise NotFound(
-                "file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file"
-            )
-        elif task.result.file_count == 1:
-            file = 1
+        """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch. A file
+        of a group can be shared as soon as it is there."""
+        if not (task.listing and file):  # only a manifest knows the files of a group; see `TaskFiles.require`
+            file = _check_finished(task, file)
         expires_at = self._clock.now() // 1000 + seconds
         await self._replica.change(RecordShare(task.id, expires_at * 1000))
         content = _CONTENT.pack(bytes.fromhex(task.id), file, expires_at)
-        return urlsafe_b64encode(content + self._sign(content, task)).decode().rstrip("="), expires_at * 1000
+        signature = self._sign(content, task, _versions(task)[0])
+        return urlsafe_b64encode(content + signature).decode().rstrip("="), expires_at * 1000
 
     def resolve(self, token: str) -> SharedFiles:
         """Check a token. Raises `NotFound` if it is forged, expired or revoked."""
@@ -69,7 +60,9 @@ class ShareLinks:
         except (ValueError, struct.error):
             raise _invalid() from None
         task = self._replica.state.tasks.get(task_id.hex())
-        if task is None or not hmac.compare_digest(signature, self._sign(content, task)):
+        if task is None:
+            raise _invalid()
+        if not any(hmac.compare_digest(signature, self._sign(content, task, version)) for version in _versions(task)):
             raise _invalid()
         if expires_at * 1000 <= self._clock.now():
             raise _invalid()
@@ -79,16 +72,31 @@ class ShareLinks:
         """Revoke all links to files of the task."""
         await self._replica.change(RevokeLinks(task.id))
 
-    def _sign(self, content: bytes, task: Task) -> bytes:
+    def _sign(self, content: bytes, task: Task, version: str) -> bytes:
         if (key := self._key()) is None:
             raise NotReady("file_error.no_cluster")
-        manifest = task.result.manifest if task.result else "none"
-        signed = b"share link" + content + task.link_revision.to_bytes(8, "big") + manifest.encode()
-        if task.is_group:
-            signed += f" {task.attempt}".encode()
-        elif group := self._replica.state.tasks.get(task.spec.parent):
-            signed += f" {group.link_revision}".encode()
+        signed = b"share link" + content + task.link_revision.to_bytes(8, "big") + version.encode()
         return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
+
+
+def _check_finished(task: Task, file: int) -> int:
+    """Return the number of the file to share. Raises an error if the task doesn't have it."""
+    if task.result is None:
+        raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
+    if task.is_dry_run:
+        raise NotFound("file_error.dry_run")
+    if file > task.result.file_count:
+        raise NotFound("file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file")
+    return 1 if task.result.file_count == 1 and not task.listing else file
+
+
+def _versions(task: Task) -> list[str]:
+    """Return the names for the task's current files. New links are signed with the first."""
+    if not task.listing:
+        return [task.result.manifest if task.result else "none"]
+    # A link to a file of an unfinished group outlasts its completion, and ends with the next listing.
+    unfinished = f"listed at {task.listing.listed_at}"
+    return [f"{task.result.manifest} {task.result.attempt}", unfinished] if task.result else [unfinished]
 
 
 def _invalid() -> NotFound:

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
@@ -17,22 +17,33 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.files.copy_keeper import TASKS_PER_STEP, CopyKeeper
-from ariacluster_node.files.group_files import numbered_tasks, whole_folders
 from ariacluster_node.files.running_files import RunningFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.commands import SetFolder
-from ariacluster_node.state.file_locations import copies_with_files, folders_of, readers_of, size_of
+from ariacluster_node.state.file_locations import INCOMPLETE, copies_with_files, folders_of, readers_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import BatchRequest, ListedFile, Listing, SmallFile, Source
-from ariacluster_node.storage.manifests import ManifestFile
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    BatchRequest,
+    FileRow,
+    ListedFile,
+    Listing,
+    Rows,
+    RowsRequest,
+    Source,
+)
+from ariacluster_node.storage.manifests import ALL_NUMBERS
 from ariacluster_node.storage.stored_files import LocalFile, StoredFiles
-from ariacluster_node.system.response_budget import ResponseBudget, fitting
+from ariacluster_node.system.response_budget import fitting
 
 HEADERS_TIMEOUT_S = 3.0
 """Seconds until the next node is asked for a file. One that has lost its power does not end an open connection."""
 
 REFRESH_TIMEOUT_S = 3.0
+
+MAX_ARCHIVE_FILES = 250_000
+"""A zip archive ends with a list of its files, which is kept in memory until then."""
 
 REFRESHED_FILES_PER_S = 50
 """A node gets more time for a group. Even a disk that seeks for each file is faster than this."""
@@ -85,8 +96,6 @@ class TaskFiles:
 
     async def list_files(self, task: Task, *, forwarded: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
-        if task.is_group:
-            return await self._list_group(task)
         if task.is_dry_run or not _has_files(task):
             return TaskFilesResource(id=task.id, complete=task.is_dry_run)
         with suppress(Unavailable):
@@ -120,57 +129,39 @@ class TaskFiles:
 
         async def check(node: str) -> None:
             with suppress(AriaClusterError, TimeoutError):
-                async with asyncio.timeout(REFRESH_TIMEOUT_S):
-                    is_own = node == self._replica.node_id
-                    await (
-                        self._keeper.refresh(task)
-                        if is_own
-                        else self._peers.fetch_files(self._address_of(node), task.id)
-                    )
+                async with asyncio.timeout(timeout):
+                    if node == self._replica.node_id:
+                        await self._keeper.refresh(task, timeout=None)
+                    else:
+                        await self._peers.check_copy(self._address_of(node), task.id)
 
         folders = folders_of(self._replica.state.members)
-        stored = (folders.get(copy.folder) for copy in task.copies if copy.state is not CopyState.WANTED)
-        await asyncio.gather(*(check(folder.keeper(task).id) for folder in stored if folder and not folder.is_lost))
+        timeout = REFRESH_TIMEOUT_S + (task.listing.file_count if task.listing else 0) / REFRESHED_FILES_PER_S
+        stored = (folders.get(copy.folder) for copy in task.copies if copy.state not in INCOMPLETE)
+        await asyncio.gather(*(check(folder.node_for(task).id) for folder in stored if folder and not folder.is_lost))
 
     async def require(self, task: Task, index: int) -> None:
         """Raise `NotFound` if a finished file (0: any of them) is gone. One on a node that is offline may come back."""
-        if task.is_group:
-            with suppress(TimeoutError):  # `whole_folders` judges the result
-                await asyncio.wait_for(self.refresh_group(task), REFRESH_TIMEOUT_S)
-        elif task.result and not task.is_dry_run:
+        if task.listing and index:
+            for node in self.nodes_to_ask(task, forwarded=False):
+                row = (await self.rows(task, range(index, index + 1), node)).get(index)
+                if row and not row.fault:
+                    return
+            raise NotFound("group.no_file", name=name_of(task), index=index)
+        if task.result and not task.is_dry_run:
             await self.refresh(task)
             await self._replica.try_sync()
             task = self._replica.state.tasks.get(task.id, task)
             if copies_with_files(task, folders_of(self._replica.state.members)):
                 return
-            files = (await self.list_files(task, forwarded=False)).files
+            files = (await self.list_files(task, forwarded=False)).files if index else []
             if not any(file.index == index and file.available for file in files):
                 raise NotFound("file_error.not_intact", name=name_of(task))
 
-    async def refresh_group(self, group: Task) -> None:
-        """Like `refresh`, for all files of a group, with one request to each folder."""
-        folders, files = folders_of(self._replica.state.members), self._replica.state.groups.get(group.id)
-
-        async def check(keeper: Member) -> None:
-            with suppress(AriaClusterError, TimeoutError):
-                async with asyncio.timeout(REFRESH_TIMEOUT_S + len(files.ids if files else ()) / REFRESHED_FILES_PER_S):
-                    await self.check_group_on(keeper, group.id)
-
-        await asyncio.gather(*(check(folder.keeper(group)) for folder in folders.values() if not folder.is_lost))
-
-    async def check_group_on(self, node: Member, group_id: str) -> None:
-        """Run `check_group` for that node's folder, and wait until this node has the result. Raises `AriaClusterError`."""
-        if node.folder == self._stored_files.folder:
-            await self.check_group(group_id)
-        else:
-            await self._peers.check_group(node.api_address, group_id)
-            await self._replica.sync()
-
-    async def check_group(self, group_id: str) -> None:
-        """Check the group's files in this node's folder, and let the table know what is wrong with them."""
-        await self._replica.sync_for_write(fall_back=True)
-        if files := self._replica.state.groups.get(group_id):
-            await self._keeper.refresh_all(list(files.ids.values()))
+    async def check_copy(self, task_id: str) -> None:
+        """Check the task's copy in this node's folder, and let the table know what is wrong with it."""
+        if task := self._replica.state.tasks.get(task_id):
+            await self._keeper.refresh(task, timeout=None)
 
     async def refresh_shared(self, folder: str) -> None:
         """Like `refresh`, for the copies that decide whether a folder has the only one: users delete and restore files."""
@@ -187,7 +178,7 @@ class TaskFiles:
         await self._replica.try_sync()
 
     async def check_shared(self, folder: str) -> None:
-        """Like `check_group`, for the files of the folder with this id that have another copy or are damaged."""
+        """Like `check_copy`, for the files of the folder with this id that have another copy or are damaged."""
 
         def is_in_doubt(task: Task) -> bool:
             copy = task.copy_in(folder)
@@ -206,22 +197,20 @@ class TaskFiles:
         """Return the ids of the online nodes that have the files: those with intact copies first, and of them this one.
         A `forwarded` request is not passed on again.
 
-        `NotFound` if there are no files, `Unavailable` if all their nodes are offline, `Conflict` if none has a whole group.
+        `NotFound` if there are no files, `Unavailable` if all their nodes are offline.
         """
         me = self._replica.node_id
         folders = folders_of(self._replica.state.members)
-        if task.is_group:
-            intact = whole_folders(self._replica.state, task)
-            readers = [member for folder in intact if folder in folders for member in folders[folder].members]
-        else:
-            intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED]
-            readers = readers_of(task, folders)
+        readers = readers_of(task, folders)
+        intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED]
+        if task.listing and task.result is None:  # Its downloader has the latest version of each file.
+            intact = [member.folder for member in readers if member.id == task.node]
         nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]
         if task.is_dry_run:
             raise NotFound("file_error.dry_run")
         if forwarded and me not in nodes:
             raise NotReady("file_error.moved")
-        if not (task.is_group or _has_files(task)):
+        if not (task.listing or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
         if not online:
@@ -254,10 +243,12 @@ class TaskFiles:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
         # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
         etag = f'"{task.id}-{task.result.attempt if task.result else task.attempt}"'
-        if task.result:
-            _check_number(task, index, task.result.file_count)
+        if task.result or task.listing:
+            await self._check_number(task, index)
             async with self._checking(task):
-                stored = await self._stored_files.open(task.result.manifest, index)
+                stored = await self._stored_files.open(task.result.manifest if task.result else task.id, index)
+            if task.listing:
+                etag = f'"{task.id}-{stored.entry.changed_at}-{stored.entry.attempt}"'
             if not stored.matches_fingerprint:
                 self._keeper.notice([task.id])
             return FileContent(
@@ -278,23 +269,51 @@ class TaskFiles:
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
-        if task.is_group:
-            return await self._archive_group(task, indexes)
         if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         for index in indexes:
-            _check_number(task, index, task.result.file_count, "files")
-        chosen = await self._intact_files(task, task.result.manifest, indexes)
-        length, blocks = await zip_files(chosen, partial(self._stored_files.open_now, task.result.manifest))
+            await self._check_number(task, index, "files")
+        if (len(indexes) or task.result.file_count) > MAX_ARCHIVE_FILES:
+            raise Conflict("file_error.large_archive", name=name_of(task), most=MAX_ARCHIVE_FILES)
+        manifest = task.result.manifest
+        async with self._checking(task):
+            files, faults, _ = await self._stored_files.check(manifest, numbers=indexes or ALL_NUMBERS)
+            if faults or not files:
+                raise next(iter(faults.values()), self._stored_files.unknown())
+        length, blocks = await zip_files(
+            files, lambda index: self._stored_files.open_entry(manifest, index, files[index])
+        )
         return ArchiveContent(archive_name(task), length, blocks)
 
-    async def small_files(self, request: BatchRequest) -> dict[str, SmallFile]:
+    async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
         """Return this node's files for another node's batch."""
         return await self._stored_files.small_files(request)
+
+    async def own_rows(self, request: RowsRequest) -> Rows:
+        """Return rows of a group in this node's folder."""
+        rows = await self._stored_files.rows(request)
+        if request.proof_in and any(row.fault for row in rows.rows.values()):
+            self._keeper.notice([request.task])
+        if request.after is not None and (detail := await self._downloader.detail(request.task)):
+            large = (file for file in detail.files if file.available and file.length > BLOCK_BYTES)
+            running = {file.number: ListedFile(file.path, file.length, ((0, file.available or 0),)) for file in large}
+            return msgspec.structs.replace(rows, running=running)
+        return rows
+
+    async def rows(self, group: Task, numbers: range, node: str) -> dict[int, FileRow]:
+        """Return what a node's folder has of at most one page of a group's files. Raises `Unavailable`."""
+        if numbers.start > MAX_ENTRIES:
+            return {}
+        request = RowsRequest(task=group.id, first=numbers.start, count=len(numbers))
+        if node == self._replica.node_id:
+            return (await self.own_rows(request)).rows
+        return (await self._peers.fetch_rows(self._address_of(node), request)).rows
 
     async def running_source(self, ref: FilesRef) -> Source:
         """Return this node's running download for the nodes that follow it."""
         task = self._replica.state.tasks.get(ref.task_id)
+        if task and task.listing:
+            return _RunningGroupFile(self, task, self._stored_files, ref.version)
         if (
             task is None
             or (task.node, str(task.attempt)) != (self._replica.node_id, ref.version)
@@ -311,76 +330,20 @@ class TaskFiles:
         except AriaClusterError:
             await self._keeper.refresh(task)
             raise
-        if (copy := task.copy_in(self._stored_files.folder)) and copy.state is not CopyState.STORED:
+        if (copy := task.copy_in(self._stored_files.folder)) and copy.state not in (
+            CopyState.STORED,
+            CopyState.PARTIAL,
+        ):
             self._keeper.notice([task.id])
 
-    async def _intact_files(self, task: Task, manifest: str, indexes: Collection[int] = ()) -> dict[int, ManifestFile]:
-        """Return these files of a task on this node, by default all, or raise the fault of one."""
-        async with self._checking(task):
-            files, faults, _ = await self._stored_files.check(manifest)
-            chosen = {number: file for number, file in files.items() if not indexes or number in indexes}
-            if fault := next(
-                (faults[n] for n in chosen if n in faults), None if files else self._stored_files.unknown()
-            ):
-                raise fault
-        return chosen
-
-    async def _archive_group(self, group: Task, indexes: Collection[int]) -> ArchiveContent:
-        tasks, count = [], 0
-        async for task, numbers in numbered_tasks(self._replica.state, group):
-            if task.result is None:
-                raise Conflict("group.changed")
-            count += len(numbers)
-            if not indexes or any(number in indexes for number in numbers):
-                tasks.append((task, task.result.manifest, numbers))
-        _check_number(group, max(indexes, default=1), count, "files")
-        chosen, sources = {}, {}
-        for start in range(0, len(tasks), TASKS_PER_STEP):
-            step = tasks[start : start + TASKS_PER_STEP]
-            intact = await self._stored_files.intact_among([manifest for _, manifest, _ in step])
-            for task, manifest, numbers in step:
-                files = intact[manifest].files if manifest in intact else await self._intact_files(task, manifest)
-                for index, (number, file) in zip(numbers, files.items(), strict=False):
-                    if not indexes or index in indexes:
-                        path = task.spec.path if task.spec.listed else file.path
-                        chosen[index] = msgspec.structs.replace(file, name=path.removeprefix(f"{group.spec.dir}/"))
-                        sources[index] = manifest, number, file
-        length, blocks = await zip_files(chosen, lambda index: self._stored_files.open_entry(*sources[index]))
-        return ArchiveContent(archive_name(group), length, blocks)
-
-    async def _list_group(self, group: Task) -> TaskFilesResource:
-        """List the files as the table has them, with the node that has the most."""
-        if is_completed := group.state is TaskState.COMPLETED:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self.refresh_group(group), REFRESH_TIMEOUT_S)
-        state, budget = self._replica.state, ResponseBudget()
-        stored = state.groups[group.id].stored if group.id in state.groups else {}
-        if not (holders := [member for member in state.members.values() if member.folder in stored]):
-            return TaskFilesResource(id=group.id)
-        reachable = [member for member in holders if self._node_status.is_reachable(member.id)]
-        online = {member.folder for member in reachable}
-        best = max(holders, key=lambda member: (stored[member.folder], member in reachable))
-        files: list[TaskFileResource] = []
-        count = total_bytes = 0
-        async for task, numbers in numbered_tasks(state, group):
-            count, total_bytes = count + len(numbers), total_bytes + size_of(task)
-            is_readable = any(copy.state is CopyState.STORED and copy.folder in online for copy in task.copies)
-            for index, entry in zip(numbers, await self._entries(task, best.folder), strict=False):
-                file = _file(group, index, entry.path, entry.length, entry.length if is_readable else 0)
-                if budget.admit(file):
-                    files.append(file)
-        listing = self._listing(group, best.id, [], count, total_bytes)
-        listing = msgspec.structs.replace(listing, files=files, complete=is_completed)
-        return listing if best.folder in online else self._offline(listing, best.id)
-
-    async def _entries(self, task: Task, folder: str) -> tuple[FileEntry, ...]:
-        """Return the files that a task has or will have in its group's folder, as far as they are known."""
-        if task.spec.listed or task.result is None:
-            return (FileEntry(f"{task.spec.dir}/{task.spec.out or name_of(task)}", size_of(task)),)
-        if len(task.result.files) < task.result.file_count:
-            with suppress(AriaClusterError):
-                return await self.published(task)
-        return task.files_in(task.copy_in(folder))
+    async def _check_number(self, task: Task, index: int, field: str = "index") -> None:
+        """Raise `NotFound` unless this node has published a file with this number."""
+        if task.listing is None:
+            _check_number(task, index, task.result.file_count if task.result else 0, field)
+            return
+        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
+        if index not in rows or not rows[index].path:
+            raise NotFound("group.no_file", name=name_of(task), index=index, field=field)
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.result is None:
@@ -456,6 +419,22 @@ class _RunningSource:
 
     def distrust(self) -> None:
         """Nothing is compared yet."""
+
+
+class _RunningGroupFile(_RunningSource):
+    """The file of a group that has this `path` in the staging folder. Its receiver knows from `Rows` how far it is."""
+
+    def __init__(self, files: TaskFiles, group: Task, stored_files: StoredFiles, path: str) -> None:
+        super().__init__(files, group)
+        self._stored_files = stored_files
+        self._path = path
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        try:
+            with closing(await self._stored_files.open_partial(self._task.id, self._path)) as file:
+                return await file.read(offset, length)
+        except NotReady as error:  # It is being published, so asking again would not help.
+            raise NotFound(error.message) from None
 
 
 def archive_name(task: Task) -> str:

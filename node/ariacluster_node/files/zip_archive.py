@@ -6,7 +6,7 @@ from contextlib import closing
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import portable_paths
 from ariacluster_node.storage.download_folder import in_thread
-from ariacluster_node.storage.manifests import ManifestFile
+from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.stored_files import READ_BYTES, StoredFile
 
 

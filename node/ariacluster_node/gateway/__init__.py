@@ -3,6 +3,7 @@
     aria2c ── HTTP on loopback ──► server.py ─► download.py ─► remote_file.py ─► session.py ─► network.py ──► origin server
 
 Entry point: `server.py`. `download.py` gives aria2 an address in place of each HTTP link.
+The small files of a group don't pass through aria2: `small_files.py` fetches them with the same client and checks.
 
 Invariants:
 - aria2 gets no link, header, cookie or password of an HTTP request, and sees no redirect.

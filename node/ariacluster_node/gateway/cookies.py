@@ -37,6 +37,9 @@ class Cookies:
         self._cookies: dict[tuple[str, str, str], _Cookie] = {}
         """By name, domain and path."""
 
+    def __bool__(self) -> bool:
+        return bool(self._cookies)
+
     def store(self, url: URL, fields: Iterable[str], now: float) -> None:
         """Keep the cookies in the Set-Cookie `fields` of the response from `url` (sections 5.2 and 5.3)."""
         for field in (one for one in fields if len(one) <= MAX_COOKIE_CHARS):

@@ -335,7 +335,18 @@ class _Protocol(ResponseHandler):
     def is_connected(self) -> bool:
         """aiohttp asks before it reuses a connection. One from an address that this machine has lost would hang silently."""
         source = self.writer.get_extra_info("sockname")
-        return super().is_connected() and source is not None and is_this_machine(source[0])
+        return super().is_connected() and source is not None and _can_send_from(source)
+
+
+def _can_send_from(source: tuple[Any, ...]) -> bool:
+    """Return whether this machine still has the address of a socket. Listing its interfaces takes ten times as long."""
+    host, _port, *scope = source
+    try:
+        with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0, *scope))
+    except OSError:
+        return False
+    return True
 
 
 class _Connector(aiohttp.TCPConnector):

@@ -1,4 +1,4 @@
-"""Fetch a range of a file for the download of another node.
+"""Fetch a range of a file, or a whole small one, for the download of another node.
 
 A relay keeps nothing between requests. It follows the link itself, so it gets cookies and signed addresses of its own.
 """
@@ -15,7 +15,16 @@ from ariacluster_node.gateway.versions import Verdict, Version, compare, match, 
 from ariacluster_node.state import retry
 
 
-class RelayRequest(msgspec.Struct, frozen=True):
+class FileRequest(msgspec.Struct, frozen=True, tag="file"):
+    """Asks for a small file of a group, with the fields of its `Entry`. The answer is a `SmallFile` or nil, in MessagePack."""
+
+    link: str
+    path: str
+    size: int | None
+    checksum: str | None
+
+
+class RelayRequest(msgspec.Struct, frozen=True, tag="range"):
     """Asks for the bytes of `link` from `start` to before `stop`. If `version` has a `head`, a further request checks it."""
 
     link: str

@@ -3,7 +3,7 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import NamedTuple
@@ -251,6 +251,23 @@ class RemoteFile:
             raise self._changed(mirror)
         return response
 
+    async def open_whole(self, max_bytes: int) -> Response | None:
+        """Return the only response for a file that is never resumed. Its version is not recorded. Raises `GatewayError`.
+
+        Return None if the file is larger than `max_bytes`, or if the server sends only a part of it.
+        """
+        mirror = self.mirrors[0]
+        response = await self._session.get(mirror.link, {})
+        with ExitStack() as unless_returned:
+            unless_returned.callback(response.close)
+            _, length, size = response.extent
+            if length != size or ((size or 0) > max_bytes and self._spec.listed_size is None):
+                return None
+            self._is_named = "Content-Disposition" not in response.headers  # only that name could tell anything new
+            self.validator = (await self._check_content(mirror, response)).validator
+            unless_returned.pop_all()
+        return response
+
     async def _omit_length(self, response: Response) -> None:
         """Don't tell aria2 the length of a small, new file if all of it arrives soon.
 
@@ -356,8 +373,8 @@ class RemoteFile:
 
     # -- the response ------------------------------------------------------------------------------------------------
 
-    async def _check(self, mirror: Mirror, response: Response) -> None:
-        """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
+    async def _check_content(self, mirror: Mirror, response: Response) -> Version:
+        """Return the version of a response. Raises `GatewayError` if it has something else than the file."""
         header = response.headers.get("Content-Disposition", "")
         disposition = header and name_from_header(header.encode(errors="surrogateescape"))
         if not self._is_named:
@@ -367,11 +384,17 @@ class RemoteFile:
             self._check_listed_size(response.extent.size)
         if self._spec.metalink_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
-        if (known := self._versions.get(mirror.key)) and response.extent.start:
+        if response.extent.start and (known := self._versions.get(mirror.key)):
             is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
             if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
         self._check_page(mirror, response, seen, is_named=bool(disposition))
+        return seen
+
+    async def _check(self, mirror: Mirror, response: Response) -> None:
+        """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
+        seen = await self._check_content(mirror, response)
+        known = self._versions.get(mirror.key)
         if known and response.status == 206 and lacks_validators(known, seen):
             seen = await self._add_validators(mirror, response, known, seen)
         kept = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
@@ -470,7 +493,7 @@ class RemoteFile:
         if self._session.options.get(KEEP_PAGE) == "true":
             return
         self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
-        first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
+        first = self._versions.get(mirror.key, next(iter(self._versions.values()))) if self._versions else None
         name, size = self._spec.name or self.final_name or self.name, first.size if first else self._spec.size
         is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
         is_page = is_blank or error_pages.is_page(

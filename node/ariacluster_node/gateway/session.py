@@ -7,6 +7,7 @@ import re
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
@@ -75,6 +76,9 @@ TRANSFER_HEADERS = frozenset(
 )  # fmt: skip
 """Headers of a task that are not sent. People copy them from a browser, but they concern that browser's transfer."""
 
+MAX_PREPARED = 16
+"""Servers for which a session keeps what its requests share. One Metalink can name thousands."""
+
 _COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
 """The first bytes of gzip (RFC 1952) and zlib (RFC 1950)."""
 
@@ -83,6 +87,8 @@ Reopen = Callable[[int, int | None], Awaitable["Response"]]
 
 _RELATIVE_PATH = re.compile(r"(?![A-Za-z][A-Za-z0-9+.-]*+:)[^/?#]")
 """Without a scheme. As in browsers, a colon is part of the path if the text before it can't be one."""
+
+_START = re.compile(r"(?:[A-Za-z]+:)?//[^/?#]*")
 
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
@@ -242,6 +248,16 @@ class Response:
                     raise EOFError
 
 
+class _Server(NamedTuple):
+    """What all requests of a session to one server share."""
+
+    origin: str
+    target: Url
+    """The same for the address check, which must see the host that aiohttp will use."""
+    headers: CIMultiDict[str]
+    """Without the login and the received cookies."""
+
+
 class Session:
     """The requests of one download. `links`: its secrets go only to their servers. The rest: see `Job`."""
 
@@ -258,6 +274,7 @@ class Session:
         self.options, self.local_servers = options, local_servers
         self.timeout = int(options.get("timeout", TIMEOUT_S))
         self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
+        self._timeouts = aiohttp.ClientTimeout(sock_connect=self.connect_timeout, sock_read=self.timeout)
         self._scheme = "https" if any(split(link).scheme == "https" for link in links) else "http"
         """The least that trusted hosts must speak."""
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
@@ -266,6 +283,8 @@ class Session:
         self.check_redirect: Callable[[str], None] = lambda _: None
         """Gets the target of each redirect before it is requested. May raise `GatewayError`."""
         self._cookies = Cookies()
+        self._servers: dict[tuple[str, str], _Server] = {}
+        """By the start of a link, and the referer."""
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
         """By server that has asked for Digest authentication (RFC 7616)."""
 
@@ -343,20 +362,21 @@ class Session:
 
     async def _send(self, method: str, link: str, url: str, extra: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Send one request, and once more if the server asks for Digest authentication."""
-        egress, server, login = None, name_of_server(url), self._login(link, url)
+        egress, login = None, self._login(link, url)
         try:
-            parsed = _parse(url).with_user(None).with_fragment(None)
-            # The check must see the host that aiohttp will use.
-            egress = self.network.egress_for(split(str(parsed.origin())), self.options, self.local_servers)
-            raw = await self._request(egress, method, parsed, self._headers(link, url, parsed, extra), login)
+            start, rest = _cut(url)
+            server = self._server_at(start, self._referer(link, url))
+            parsed = URL(f"{server.origin}{_escape(rest.partition('#')[0])}", encoded=True)
+            egress = self.network.egress_for(server.target, self.options, self.local_servers)
+            raw = await self._request(egress, method, parsed, self._headers(server, parsed, extra), login)
             is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
             if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
                 raw.release()
                 user, _, password = login.decode(errors="replace").partition(":")
                 self._digests[parsed.origin()] = aiohttp.DigestAuthMiddleware(user, password)
-                raw = await self._request(egress, method, parsed, self._headers(link, url, parsed, extra), login)
+                raw = await self._request(egress, method, parsed, self._headers(server, parsed, extra), login)
         except LIBRARY_ERRORS as error:
-            raise translate(error, server, egress.proxy if egress else None) from None
+            raise translate(error, name_of_server(url), egress.proxy if egress else None) from None
         return raw
 
     async def _request(
@@ -377,28 +397,46 @@ class Session:
             headers=headers,
             allow_redirects=False,
             proxy=proxy_url,
-            timeout=aiohttp.ClientTimeout(sock_connect=self.connect_timeout, sock_read=self.timeout),
+            timeout=self._timeouts,
             read_bufsize=self.network.block_bytes * 5 // 8,  # aiohttp pauses at twice this, so not after every block
             middlewares=(digest,) if digest else (),
         )
-        self._cookies.store(url, raw.headers.getall("Set-Cookie", ()), self.clock.now() / 1000)
+        if fields := raw.headers.getall("Set-Cookie", ()):
+            self._cookies.store(url, fields, self.clock.now() / 1000)
         return raw
 
     def _login(self, link: str, url: str) -> bytes:
         """Return `USER:PASSWORD` for a request: from its address, its link, or the options. Empty if there is none."""
-        login = split(url).login or (split(link).login if is_trusted(url, [link, *self._trusted_hosts]) else None)
+        login = split(url).login
+        if not login and split(link).login and is_trusted(url, [link, *self._trusted_hosts]):
+            login = split(link).login
         if login:
             return unquote_to_bytes(login if ":" in login else f"{login}:")
         prefix = "ftp" if url.startswith("ftp:") else "http"
-        user = self.options.get(f"{prefix}-user") if self.trusts(url) else None
-        return f"{user}:{self.options.get(f'{prefix}-passwd', '')}".encode() if user else b""
+        if (user := self.options.get(f"{prefix}-user")) and self.trusts(url):
+            return f"{user}:{self.options.get(f'{prefix}-passwd', '')}".encode()
+        return b""
 
-    def _headers(self, link: str, url: str, parsed: URL, extra: Mapping[str, str]) -> CIMultiDict[str]:
-        """Return the headers for `url`, to which `link` has led. As in aria2, a header overrides an option."""
-        lines, referer = self._lines, self.options.get("referer", "")
-        if referer == "*":
-            referer = str(_parse(link).with_user(None).with_fragment(None))
-            referer = referer if is_trusted(url, [link]) else public_link(referer)
+    def _referer(self, link: str, url: str) -> str:
+        """Return the option `referer` for `url`, to which `link` has led."""
+        if (referer := self.options.get("referer", "")) != "*":
+            return referer
+        referer = str(_parse(link).with_user(None).with_fragment(None))
+        return referer if is_trusted(url, [link]) else public_link(referer)
+
+    def _server_at(self, start: str, referer: str) -> _Server:
+        """Return the server of the links that begin with this scheme and authority. Raises `ValueError`."""
+        if (server := self._servers.get((start, referer))) is None:
+            if len(self._servers) >= MAX_PREPARED:
+                self._servers.clear()
+            origin = str(_parse(start).origin())
+            server = _Server(origin, split(origin), self._shared_headers(start, referer))
+            self._servers[start, referer] = server
+        return server
+
+    def _shared_headers(self, url: str, referer: str) -> CIMultiDict[str]:
+        """Return the headers for the server of `url`. As in aria2, a header overrides an option."""
+        lines = self._lines
         if not self.trusts(url):
             lines, referer = list(public_headers(lines)), public_link(referer)
         given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
@@ -406,7 +444,11 @@ class Session:
         for name, value in self._default_headers(referer, has_origin="Origin" in headers):
             if value:
                 headers.setdefault(name, value)
-        if received := self._cookies.pairs_for(parsed, self.clock.now() / 1000):
+        return headers
+
+    def _headers(self, server: _Server, url: URL, extra: Mapping[str, str]) -> CIMultiDict[str]:
+        headers = server.headers.copy()
+        if self._cookies and (received := self._cookies.pairs_for(url, self.clock.now() / 1000)):
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]
@@ -442,11 +484,20 @@ def _resolve(base: str, reference: str) -> str:
 
 def _parse(link: str) -> URL:
     """Parse a link, and encode only what can't be sent: any other change would break its signature. Raises `ValueError`."""
-    scheme, slashes, rest = link.partition("//") if re.match(r"(?:[A-Za-z]+:)?//", link) else ("", "", link)
-    authority = re.split(r"[/?#]", rest, maxsplit=1)[0] if slashes else ""
-    tail = _UNSAFE.sub(lambda found: quote(found[0], errors="surrogateescape"), rest[len(authority) :])
+    start, rest = _cut(link)
+    scheme, slashes, authority = start.partition("//")
     login, at, server = authority.rpartition("@")
     if len(server) > MAX_SERVER_CHARS:
         raise ValueError
     server = server.lower() if server.isascii() else URL(f"//{server}").raw_authority
-    return URL(f"{scheme.lower()}{slashes}{login}{at}{server}{tail}", encoded=True)
+    return URL(f"{scheme.lower()}{slashes}{login}{at}{server}{_escape(rest)}", encoded=True)
+
+
+def _cut(link: str) -> tuple[str, str]:
+    """Return the scheme with the authority, and the rest. A relative reference has only the rest."""
+    end = found.end() if (found := _START.match(link)) else 0
+    return link[:end], link[end:]
+
+
+def _escape(text: str) -> str:
+    return _UNSAFE.sub(lambda found: quote(found[0], errors="surrogateescape"), text)

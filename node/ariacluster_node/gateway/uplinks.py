@@ -20,8 +20,9 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.relay import RelayRequest
+from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
+from ariacluster_node.system.concurrency import SpeedMeter
 
 log = structlog.get_logger()
 
@@ -71,9 +72,9 @@ class Relays(Protocol):
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
         """Return the ids of the nodes that may relay for each task now, one per uplink. Tasks without any may be missing."""
 
-    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
-        """Return the range, or its beginning. Raises `Conflict` if the server refuses that node or has another version for
-        it. This and the body raise other `AriaClusterError`s for temporary problems."""
+    async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
+        """Return the file, or the beginning of the range. Raises `Conflict` if the server refuses that node or has another
+        version for it. This and the body raise other `AriaClusterError`s for temporary problems."""
 
 
 @dataclass(slots=True)
@@ -294,13 +295,15 @@ class UplinkBalancer:
     def __init__(self) -> None:
         self.relays: Relays | None = None
         self.load: Counter[str] = Counter()
+        self.relayed_files = SpeedMeter()
+        """The small files of groups that relays have brought."""
         self._downloads: set[DownloadUplinks] = set()
 
     @property
     def relayed_speed(self) -> int:
         """Bytes per second that all relays bring."""
         shares = (share for one in self._downloads for node, share in one.shares.items() if node != DIRECT)
-        return sum(share.current_speed for share in shares)
+        return self.relayed_files.speed + sum(share.current_speed for share in shares)
 
     def watch(self, download: DownloadUplinks) -> None:
         """Balance a download for as long as it has parts."""

@@ -1,9 +1,9 @@
 """Add and synchronize groups: folders, models and named lists of links.
 
-Entry point: `service.py`. A group is a task whose state follows from the tasks of its files (`state/group_commands.py`).
+Entry point: `service.py`. A group is one task with a listing (`domain/listing.py`), and with keepers (`state/keepers.py`).
 
 Invariants:
-- Nothing is added until the whole listing is known and every file of it is valid.
-- A group is open while its files are added, and an open group never completes.
-- Synchronizing deletes nothing, and replaces a downloaded file only on request.
+- Nothing is added until the whole listing is known and every file of it is valid. Then one command changes the group.
+- Synchronizing deletes nothing, takes no keeper away, and replaces a downloaded file only on request.
+- At most a page of a listing is in memory.
 """

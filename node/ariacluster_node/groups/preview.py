@@ -1,41 +1,45 @@
-"""Describe the files of a group before they are added: their tree, and whether they fit."""
+"""Describe the files of a group before they are added: their tree, and the nodes that must have room for them."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from itertools import islice
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import Copies
 from ariacluster.protocol.groups import MAX_TREE_ENTRIES, TreeEntry
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.sources.interface import Entry
-from ariacluster_node.state.delivery_rules import ALL, targets
-from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.system.response_budget import fitting
 
 
-async def tree_of(entries: Iterable[Entry]) -> list[TreeEntry]:
-    """Return the upper levels of the files' tree, with the folders of each level before its files."""
-    levels: dict[tuple[int, bool], dict[str, tuple[int, int, int]]] = {}
-    async for entry in in_turns(entries):
+class Tree:
+    """The upper levels of a folder."""
+
+    def __init__(self) -> None:
+        self._levels: dict[tuple[int, bool], dict[str, tuple[int, int, int]]] = {}
+
+    def add(self, entry: Entry) -> None:
         path, is_file = entry.path, True
         while path:
-            level = levels.setdefault((path.count("/"), is_file), {})
+            level = self._levels.setdefault((path.count("/"), is_file), {})
             if path in level or len(level) < MAX_TREE_ENTRIES:
                 size, count, unsized = level.get(path, (0, 0, 0))
                 level[path] = size + (entry.size or 0), count + 1, unsized + (entry.size is None)
             path, is_file = path.rpartition("/")[0], False
-    tree = (
-        TreeEntry(path=path, is_folder=not is_file, total_bytes=size, file_count=count, unsized_count=unsized)
-        for (_, is_file), level in sorted(levels.items())
-        for path, (size, count, unsized) in sorted(level.items())
-    )
-    return fitting(islice(tree, MAX_TREE_ENTRIES))
+
+    def entries(self) -> list[TreeEntry]:
+        """Return level after level, each with its folders before its files."""
+        tree = (
+            TreeEntry(path=path, is_folder=not is_file, total_bytes=size, file_count=count, unsized_count=unsized)
+            for (_, is_file), level in sorted(self._levels.items())
+            for path, (size, count, unsized) in sorted(level.items())
+        )
+        return fitting(islice(tree, MAX_TREE_ENTRIES))
 
 
-def fullest_holder(group: TaskSpec, nodes: Sequence[Candidate]) -> Candidate | None:
-    """Return the node with the least space among those that must have the whole folder; None if none has reported its disk."""
-    named = {member.folder for member in targets(group.deliver_to, (node.view.member for node in nodes))}
+def holders_of(keepers: Collection[str], copies: Copies | None, nodes: Sequence[Candidate]) -> list[Candidate]:
+    """Return a node for each of these folders, and for those that `copies` will add. Nodes that haven't reported their disk
+    are left out."""
     known = {node.view.member.folder: node for node in nodes if node.view.report and not node.view.member.witness}
-    others = sorted((known[folder] for folder in known.keys() - named), key=lambda node: -node.free)
-    further = len(others) if group.copies == ALL else max(0, int(group.copies or 0) - len(named))
-    holders = [*(known[folder] for folder in named & known.keys()), *others[:further]]
-    return min(holders, key=lambda node: node.free, default=None)
+    others = sorted((node for folder, node in known.items() if folder not in keepers), key=lambda node: -node.free)
+    further = len(others) if copies == ALL else max(0, int(copies or 0) - len(keepers))
+    return [*(known[folder] for folder in keepers if folder in known), *others[:further]]

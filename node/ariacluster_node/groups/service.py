@@ -1,7 +1,8 @@
 """Preview, add and synchronize groups."""
 
 import asyncio
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass, field
 from secrets import token_hex
 from weakref import WeakValueDictionary
@@ -10,8 +11,9 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import added_secrets, has_same_route, is_encrypted
 from ariacluster.domain import folder_links, path_patterns, task_validation
-from ariacluster.domain.errors import AriaClusterError, Conflict, Duplicate, InvalidInput, NotEnoughSpace, by_code
-from ariacluster.domain.task import GroupSpec, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
+from ariacluster.domain.listing import StoredListing
+from ariacluster.domain.task import GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
@@ -19,29 +21,34 @@ from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.groups.planning import INHERITED, Download, Plan, Planner, bytes_of
-from ariacluster_node.groups.preview import fullest_holder, tree_of
+from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.groups.downloaded_files import DownloadedFiles
+from ariacluster_node.groups.folder_planning import FolderPlanner
+from ariacluster_node.groups.list_planning import ListPlanner, shared_options
+from ariacluster_node.groups.plan import Draft, Plan
+from ariacluster_node.groups.preview import Tree, holders_of
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.sources.interface import Lister, Listing
-from ariacluster_node.state.commands import AbandonGroup, CloseGroup, Command, Edit, OpenGroup, ReplaceFile, Submit
+from ariacluster_node.state.cluster_state import INACTIVE
+from ariacluster_node.state.commands import Edit, Submit, Sync
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
-from ariacluster_node.state.group_commands import has_all_tasks, is_whole, refuse_submit
+from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders
+from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions
 
-CHUNK_SIZE = 1_000
-"""Files per round of proposals. Encoding them takes a few milliseconds."""
-
-ABANDON_AFTER_S = 30.0
-"""An open group fails if its files haven't changed in number for this long, which is more than a proposal may take."""
-
 KEPT_LISTINGS, KEEP_LISTING_S = 4, 600.0
-"""A user chooses files from a preview within minutes. A listing takes about 30 MB for 100,000 files."""
+"""A user chooses files from a preview within minutes. A listing takes 2 MB of memory, and the rest of it is on the disk."""
+
+_EDITED_FIELDS = ("priority", "tags", "prefer_tags", "node", "copies", "max_attempts", "not_before")
+"""A repeated request changes these if it sets them."""
 
 _NOT_DEFAULTS = ("url", "urls", "torrent", "metalink", "out", "checksum")
 
@@ -50,7 +57,7 @@ _NOT_DEFAULTS = ("url", "urls", "torrent", "metalink", "out", "checksum")
 class Groups:
     """`localhost_links`: None if links to this machine need no permission. `default_hub`: the node's `HF_ENDPOINT`.
 
-    The methods raise `InvalidInput`, `ListingFailed`, `TooManyTasks`, and `Duplicate` if another group has the folder.
+    The methods raise `InvalidInput`, `ListingFailed`, and `Duplicate` if another group has the folder.
     `by_owner`: see `localhost_links`.
     """
 
@@ -61,122 +68,136 @@ class Groups:
     submissions: Submissions
     task_actions: TaskActions
     lister: Lister
-    planner: Planner
+    listings: Listings
+    downloaded: DownloadedFiles
+    origin_probe: OriginProbe
+    clock: Clock
     localhost_links: LocalhostLinks | None
     default_hub: str
-    _listings: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
+    _previews: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
     _list_locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
         """Return what `add` would do."""
-        plan = await self._plan(request, by_owner)
-        assert plan.spec.group is not None
-        free_bytes, problem = self._space(plan)
-        return GroupPreview(
-            name=plan.spec.out or "",
-            folder=plan.spec.path,
-            source=plan.spec.group.source,
-            revision=plan.spec.group.revision,
-            listing=plan.listing_id,
-            file_count=len(plan.selected),
-            total_bytes=bytes_of(plan.selected),
-            unsized_count=sum(entry.size is None for entry in plan.selected),
-            excluded_count=plan.excluded_count,
-            tree=await tree_of(plan.selected),
-            deliver_to_name=ALL if plan.spec.copies == ALL else self.replica.state.name_of(plan.spec.deliver_to or ""),
-            free_bytes=free_bytes,
-            **text_fields("space_problem", problem),
-            group=plan.id if plan.known else None,
-            changes=plan.changes(),
-        )
+        async with self._planned(request, by_owner, tree := Tree()) as plan:
+            free_bytes, problem = self._space(plan)
+            is_everywhere = plan.spec.copies == ALL
+            return GroupPreview(
+                name=plan.spec.out or "",
+                folder=plan.spec.path,
+                source=plan.group.source,
+                revision=plan.group.revision,
+                listing=plan.listing_id,
+                file_count=plan.selected.count,
+                total_bytes=plan.selected.total_bytes,
+                unsized_count=plan.selected.unsized_count,
+                excluded_count=plan.excluded_count,
+                tree=tree.entries(),
+                deliver_to_name=ALL if is_everywhere else self.replica.state.name_of(plan.target or ""),
+                keepers=self._names(list(self._folders) if is_everywhere else self._keepers(plan)),
+                free_bytes=free_bytes,
+                **text_fields("space_problem", problem),
+                group=plan.id if plan.known else None,
+                changes=plan.changes(),
+            )
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
         """Add a group, or synchronize the one with this link. Committed when this returns. Raises `NotEnoughSpace`."""
-        # A script may add the links of a list in parallel, and each request would fence off the others.
-        async with self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext():
-            return await self._add(request, await self._plan(request, by_owner))
-
-    async def _add(self, request: GroupCreate, plan: Plan) -> GroupResult:
-        if not plan.selected:
-            raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
-        self._check_space(plan, request.defaults.force)
-        if plan.known and (plan.patch != TaskPatch() or plan.login):
-            if not has_same_route(plan.known.spec, self.task_actions.find(plan.id).spec):
-                raise Conflict("group.changed")
-            await self.task_actions.edit(plan.id, plan.patch, plan.login)
-        await self._commit(plan, paused=request.defaults.paused)
-        self._listings.pop(plan.listing_id, None)
-        return GroupResult(task=self.task_actions.show(plan.id), created=plan.known is None, changes=plan.changes())
+        # A script may add the links of a list in parallel, and all but one request would be refused as outdated.
+        lock = self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext()
+        async with lock, self._planned(request, by_owner) as plan:
+            if not plan.selected.count:
+                raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
+            self._check_space(plan, request.defaults.force)
+            new_keepers = self._names(self._new_keepers(plan)) if plan.known else []
+            await (self._commit_sync if plan.known else self._commit_new)(plan, paused=request.defaults.paused)
+        self._previews.pop(plan.listing_id, None)
+        task = self.task_actions.show(plan.id)
+        return GroupResult(task=task, created=plan.known is None, new_keepers=new_keepers, changes=plan.changes())
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
         """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""
         group = self.task_actions.find(task_id)
-        if not (group.is_group and group.spec.urls):
-            raise InvalidInput("group.no_source" if group.is_group else "group.no_group", id=group.id, field="id")
-        plan = Plan(id=group.id, known=group, spec=self.credentials.decrypt(group.spec), replaces=request.replace)
-        task_validation.check_before_download(group.id, plan.spec)
-        plan.local_servers = self.localhost_links.servers_of(group) if self.localhost_links else ()
-        listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers)
-        plan.spec = _with_listing(plan.spec, listing)
-        await self.planner.add_listing(plan, listing, is_sync=True)
-        if not request.dry_run:
-            self._check_space(plan, request.force)
-            await self._commit(plan, paused=False)
+        if not (group.listing and (group.spec.urls or request.exclude)):
+            raise InvalidInput("group.no_source" if group.listing else "group.no_group", id=group.id, field="id")
+        path_patterns.check(GroupSpec(exclude=tuple(request.exclude)))
+        spec = self.credentials.decrypt(group.spec)
+        with closing(Draft(group.listing, self.clock.now())) as draft:
+            plan = Plan(id=group.id, known=group, spec=spec, draft=draft, replaces=request.replace)
+            if spec.urls:
+                await self._plan_sync(plan, group, request.exclude)
+            else:
+                await ListPlanner(plan, self.downloaded).exclude(request.exclude)
+            if not draft.files.count:
+                raise InvalidInput("group.nothing_selected", total=plan.dropped.count, field="exclude")
+            if not request.dry_run:
+                self._check_space(plan, request.force)
+                await self._commit_sync(plan, paused=False)
         problem = self._space(plan)[1] if request.dry_run else ""
         return GroupResult(
             task=self.task_actions.show(plan.id), changes=plan.changes(), **text_fields("space_problem", problem)
         )
 
-    async def run(self) -> None:
-        """Fail the groups that a crashed node has left open, until cancelled."""
-        earlier: set[tuple[str, int, int]] = set()
-        while True:
-            await asyncio.sleep(ABANDON_AFTER_S)
-            state, may_decide = self.replica.state, self.replica.leads_tasks or self.replica.standalone
-            current = {
-                (group.id, group.attempt, len(state.groups[group.id].ids))
-                for group in (state.all_groups() if may_decide else ())
-                if group.state is TaskState.PENDING and not has_all_tasks(group, state.groups[group.id])
-            }
-            for group_id, attempt, _ in current & earlier:
-                with suppress(AriaClusterError):  # the next round tries again
-                    await self.replica.change(AbandonGroup(group_id, attempt))
-            earlier = current
-
     # -- planning -----------------------------------------------------------------------------------------------
 
-    async def _plan(self, request: GroupCreate, by_owner: bool) -> Plan:
-        spec, patch = self._validate(request), _patch_of(request)
-        login = (split(spec.urls[0]).login or "") if spec.urls else ""
-        if known := self._find(spec):
-            stored = self.credentials.decrypt(self.submissions.patched(known, patch, login))
-            # The user may not even know of the group, which anybody can have added with a proxy.
-            if added_secrets(self.credentials.decrypt(known.spec), spec) and not has_same_route(spec, stored):
-                raise InvalidInput("group.other_route", id=known.id, field="options")
-            spec = replace(stored, group=spec.group)
+    @asynccontextmanager
+    async def _planned(self, request: GroupCreate, by_owner: bool, tree: Tree | None = None) -> AsyncIterator[Plan]:
+        requested = self._validate(request)
+        spec = with_defaults(requested, self.replica.state)
+        known, target = self._choose(spec, spec.deliver_to or spec.node or self._default_target())
+        with closing(Draft((known and known.listing) or StoredListing(), self.clock.now())) as draft:
+            plan = Plan(
+                id=known.id if known else token_hex(8),
+                known=known,
+                spec=replace(spec, deliver_to=target),
+                draft=draft,
+                target=target,
+                replaces=request.replace,
+                tree=tree,
+            )
+            if known:
+                self._repeat(plan, known, request)
+            if request.text is None:
+                await self._plan_folder(plan, request, _group_of(requested), by_owner)
+            else:
+                self._check_group(plan)
+                await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
+            yield plan
+
+    def _repeat(self, plan: Plan, known: Task, request: GroupCreate) -> None:
+        """Give the plan the spec of the known group, with the edit and the patterns of the request."""
+        requested = plan.spec
+        plan.patch = _patch_of(request, requested)
+        plan.login = (split(requested.urls[0]).login or "") if requested.urls else ""
+        plan.spec = self.credentials.decrypt(self.submissions.patched(known, plan.patch, plan.login))
+        # The user may not even know of the group, which anybody can have added with a proxy.
+        if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
+            raise InvalidInput("group.other_route", id=known.id, field="options")
+        added = Selection(tuple(request.include), tuple(request.exclude))
+        if known.state is TaskState.CANCELED:  # the user has said that the missing files are not wanted
+            plan.group = replace(plan.group, include=added.include, exclude=added.exclude, earlier=())
         else:
-            spec = with_defaults(spec, self.replica.state)
-            spec = replace(spec, deliver_to=spec.deliver_to or spec.node or self._default_target())
-        plan = Plan(
-            id=known.id if known else token_hex(8),
-            known=known,
-            spec=spec,
-            patch=patch,
-            login=login,
-            replaces=request.replace,
-        )
-        if request.text is not None:
-            self._check_group(plan)
-            await self.planner.add_links(plan, request.text, request.defaults)
-            return plan
+            plan.group = path_patterns.extended(plan.group, added)
+
+    async def _plan_folder(self, plan: Plan, request: GroupCreate, requested: GroupSpec, by_owner: bool) -> None:
+        path_patterns.check(plan.group)
         # Anybody may have edited the headers of a known group, so the owner's request covers only what it contains.
-        if (links := self.localhost_links) and by_owner and (not known or links.servers_of(known)):
-            plan.local_servers = await links.own_servers(spec)
-        listing = await self._list(plan, request)
-        plan.spec = _with_listing(spec, listing)
+        if (links := self.localhost_links) and by_owner and (not plan.known or links.servers_of(plan.known)):
+            plan.local_servers = await links.own_servers(plan.spec)
+        await self._compare(plan, await self._list(plan, request), requested)
+
+    async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
+        plan.group = path_patterns.excluding(plan.group, exclude)
+        path_patterns.check(plan.group)
+        task_validation.check_before_download(group.id, plan.spec)
+        plan.local_servers = self.localhost_links.servers_of(group) if self.localhost_links else ()
+        await self._compare(plan, await self.lister.list_files(plan.spec, local_servers=plan.local_servers), plan.group)
+
+    async def _compare(self, plan: Plan, listing: Listing, requested: GroupSpec) -> None:
+        plan.spec = replace(plan.spec, out=plan.spec.out or listing.name)
+        plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
         self._check_group(plan)
-        await self.planner.add_listing(plan, listing)
-        return plan
+        await FolderPlanner(plan, listing, requested, self.origin_probe).run(self.downloaded)
 
     def _validate(self, request: GroupCreate) -> TaskSpec:
         """Return the group as it is requested, with decrypted secrets. It may have no name yet."""
@@ -190,24 +211,39 @@ class Groups:
             if not request.name or request.include or request.exclude:
                 raise InvalidInput("group.list_fields", field="name")
             spec = self.submissions.validate(replace(defaults, url=PLACEHOLDER, out=request.name))
-            return replace(spec, urls=(), headers=(), options={}, group=GroupSpec())
+            return replace(spec, urls=(), headers=(), options=shared_options(spec.options), group=GroupSpec())
         hub = request.hub or self.replica.state.settings.hf_endpoint or self.default_hub
         link, source = folder_links.resolve(request.url.strip(), hub)
-        path_patterns.check([*request.include, *request.exclude])
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))
+        path_patterns.check(group)
         spec = self.submissions.validate(replace(defaults, url=link, out=request.name))
         return replace(self.credentials.decrypt(spec), group=group)
 
-    def _find(self, spec: TaskSpec) -> Task | None:
-        """Return the oldest group with this link, and with this user, name and `dir` if they are given."""
-        spec = self.credentials.encrypt(spec)
+    def _choose(self, spec: TaskSpec, target: str) -> tuple[Task | None, str]:
+        """Return the group that a request synchronizes, None if it needs one of its own, and the target of the request."""
+        groups, folders = self._groups_like(spec), self._folders
+        if groups and self.replica.standalone:
+            me = self.replica.state.record_of(self.local_node.member)
+            groups = [group for group in groups if me.folder in keeping_folders(group, folders)]
+            # Only the cluster can give a group further keepers.
+            return next(iter(groups), None), me.id
+        targets = set(named_folders(target, folders))
+        kept = (group for group in groups if not targets.isdisjoint(keeping_folders(group, folders)))
+        alike = (group for group in groups if _has_same_selection(group.spec, spec))
+        return next(kept, None) or next(alike, None), target
+
+    def _groups_like(self, spec: TaskSpec) -> list[Task]:
+        """Return the groups with this link, and with this user, name and `dir` if they are given; the oldest first."""
+        spec, state = self.credentials.encrypt(spec), self.replica.state
         source, user = _source_of(spec), _user_of(spec)
-        groups = (one for one in self.replica.state.all_groups() if _source_of(one.spec) == source)
-        # A server may show each account its own files under the same link.
-        groups = (one for one in groups if not user or _user_of(one.spec) in ("", user))
-        return next(
-            (one for one in groups if spec.out in (None, one.spec.out) and spec.dir in ("", one.spec.dir)), None
-        )
+
+        def matches(other: TaskSpec) -> bool:
+            # A server may show each account its own files under the same link.
+            is_same_source = _source_of(other) == source and (not user or _user_of(other) in ("", user))
+            return is_same_source and spec.out in (None, other.out) and spec.dir in ("", other.dir)
+
+        groups = (state.tasks[task_id] for task_id in state.groups)
+        return sorted((group for group in groups if matches(group.spec)), key=lambda group: group.seq)
 
     def _default_target(self) -> str:
         """Return this node, or the one with the most space if this one is a witness or draining."""
@@ -221,31 +257,58 @@ class Groups:
 
     async def _list(self, plan: Plan, request: GroupCreate) -> Listing:
         """Return the listing that the request names if it has all that the plan needs, else a new one."""
-        if (kept := self._listings.get(request.listing)) and _covers(kept[0], plan.spec):
+        if (kept := self._previews.get(request.listing)) and _covers(kept[0], plan.spec):
             plan.listing_id = request.listing
             return kept[1]
         detect = request.detect and not plan.known
         listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers, detect=detect)
-        if len(self._listings) >= KEPT_LISTINGS:
-            del self._listings[next(iter(self._listings))]
+        if len(self._previews) >= KEPT_LISTINGS:
+            del self._previews[next(iter(self._previews))]
         plan.listing_id = token_hex(16)
-        self._listings[plan.listing_id] = plan.spec, listing
-        asyncio.get_running_loop().call_later(KEEP_LISTING_S, self._listings.pop, plan.listing_id, None)
+        self._previews[plan.listing_id] = plan.spec, listing
+        asyncio.get_running_loop().call_later(KEEP_LISTING_S, self._previews.pop, plan.listing_id, None)
         return listing
 
     def _check_group(self, plan: Plan) -> None:
         task_validation.validate_folder(plan.spec.path, "name")
         task_validation.validate_size(self.credentials.encrypt(plan.spec))
-        if not plan.known and (refusal := refuse_submit(self.replica.state, Submit(plan.id, plan.spec))):
+        placed = replace(plan.spec, deliver_to=plan.target)
+        refusal = refuse_taken_folder(self.replica.state, placed) if self._new_keepers(plan) else None
+        if refusal and refusal.task != plan.id:
             raise Duplicate(refusal.detail, field="name", task=refusal.task)
 
+    # -- keepers ------------------------------------------------------------------------------------------------
+
+    @property
+    def _folders(self) -> Folders:
+        return folders_of(self.replica.state.members)
+
+    def _old_keepers(self, plan: Plan) -> list[str]:
+        return keeping_folders(plan.known, self._folders) if plan.known else []
+
+    def _new_keepers(self, plan: Plan) -> list[str]:
+        old = self._old_keepers(plan)
+        return [folder for folder in named_folders(plan.target, self._folders) if folder not in old]
+
+    def _keepers(self, plan: Plan) -> list[str]:
+        return self._old_keepers(plan) + self._new_keepers(plan)
+
+    def _names(self, keepers: list[str]) -> list[str]:
+        folders = self._folders
+        return sorted(folders[keeper].members[0].name for keeper in keepers)
+
     def _space(self, plan: Plan) -> tuple[int | None, str]:
-        """Return the bytes that are free for the group, and a message if its files need more."""
-        node = fullest_holder(plan.spec, decisions.candidates(self.replica.state, self.node_status.views()))
-        if node is None:
+        """Return the free bytes of the keeper that will be the fullest, and a message if its files need more."""
+        nodes = decisions.candidates(self.replica.state, self.node_status.views())
+        old_keepers, added_bytes = self._old_keepers(plan), sum(files.total_bytes for files in plan.downloads)
+        needs = []
+        for node in holders_of(self._keepers(plan), plan.spec.copies, nodes):
+            size = added_bytes if node.view.member.folder in old_keepers else plan.draft.files.total_bytes
+            needs.append((max(0, node.free), size, node.view.member.name))
+        if not needs:
             return None, ""
-        free, size = max(0, node.free), plan.needed_bytes
-        problem = message("group.no_space", size=format_size(size), free=format_size(free), node=node.view.member.name)
+        free, size, name = min(needs, key=lambda need: need[0] - need[1])
+        problem = message("group.no_space", size=format_size(size), free=format_size(free), node=name)
         return free, problem if size > free else ""
 
     def _check_space(self, plan: Plan, force: bool) -> None:
@@ -254,60 +317,56 @@ class Groups:
 
     # -- committing ---------------------------------------------------------------------------------------------
 
-    async def _commit(self, plan: Plan, *, paused: bool) -> None:
-        [submit] = await self._permitted(plan, [Submit(plan.id, self.credentials.encrypt(plan.spec))])
-        if plan.known is None:
-            attempt = 0
-            await self.replica.change(submit)
-        else:
-            attempt, group = plan.known.attempt + 1, self.task_actions.find(plan.id)
-            if group.spec != (spec := replace(group.spec, group=submit.spec.group)):
-                await self.replica.change(Edit(plan.id, spec, spec_hash(group.spec)))
-            # The rule for `copies` may have begun a repair already, which the plan then lacks.
-            state = self.replica.state
-            lacks_files = group.state is TaskState.COMPLETED and not is_whole(state, group)
-            if not (plan.downloads or plan.repairs or lacks_files) and has_all_tasks(group, state.groups[plan.id]):
-                return
-            paused = paused or group.state is TaskState.PAUSED
-            await self.replica.change(OpenGroup(plan.id, attempt))
-        for start in range(0, len(plan.downloads), CHUNK_SIZE):
-            await self._submit(plan, plan.downloads[start : start + CHUNK_SIZE], attempt, paused)
-        for start in range(0, len(plan.repairs), CHUNK_SIZE):
-            # A refusal means that the file is already on its way.
-            await self.replica.propose(plan.repairs[start : start + CHUNK_SIZE])
-        await self.replica.change(CloseGroup(plan.id, attempt, max(1, len(plan.selected))))
+    async def _commit_new(self, plan: Plan, *, paused: bool) -> None:
+        plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
+        await self.replica.change(Submit(plan.id, await self._stored(plan, plan.spec), paused=paused))
 
-    async def _submit(self, plan: Plan, downloads: list[Download], attempt: int, paused: bool) -> None:
-        # A user may have edited the group since it was listed.
-        group, tasks = self.task_actions.find(plan.id).spec, self.replica.state.tasks
-        inherited = {name: getattr(group, name) for name in INHERITED}
-        submits = [
-            Submit(
-                one.replaces or token_hex(8),
-                replace(one.spec, **inherited),
-                paused or one.paused,
-                group_attempt=attempt,
-            )
-            for one in downloads
-        ]
-        commands: list[Command] = [
-            ReplaceFile(one.task, one.spec, spec_hash(tasks[one.task].spec), one.paused) if one.task in tasks else one
-            for one in await self._permitted(plan, submits)
-        ]
-        for refusal in filter(None, await self.replica.propose_many(commands, at_once=2)):
-            if refusal.code != Duplicate.code:  # an earlier request was still adding that file
-                raise by_code(refusal.code)(refusal.detail, task=plan.id)
+    async def _commit_sync(self, plan: Plan, *, paused: bool) -> None:
+        """Run the group again if that has a purpose. Otherwise, only edit it."""
+        assert plan.known is not None
+        target = plan.target if self._new_keepers(plan) else None
+        must_run = bool(target) or plan.changes_files or plan.known.state in INACTIVE
+        if must_run:
+            plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
+        # A user may have edited the group while it was listed.
+        current = self.task_actions.find(plan.id)
+        if current.spec.group != plan.known.spec.group or request_of(current.spec) != request_of(plan.known.spec):
+            raise Conflict("group.changed")
+        spec = self.credentials.decrypt(self.submissions.patched(current, plan.patch, plan.login))
+        if must_run and not spec.urls:  # the entries have the rest now
+            spec = replace(spec, headers=(), options=shared_options(spec.options))
+        stored = await self._stored(plan, replace(spec, group=plan.group))
+        if must_run:
+            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused))
+        elif stored != current.spec:
+            await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 
-    async def _permitted(self, plan: Plan, submits: list[Submit]) -> list[Submit]:
-        return await self.localhost_links.permit(submits) if self.localhost_links and plan.local_servers else submits
+    async def _stored(self, plan: Plan, spec: TaskSpec) -> TaskSpec:
+        """Return the spec for the log, and permit its link if that leads to this machine."""
+        stored = self.credentials.encrypt(spec)
+        task_validation.validate_size(stored)
+        if self.localhost_links and plan.local_servers:
+            [permitted] = await self.localhost_links.permit([Submit(plan.id, stored)])
+            return permitted.spec
+        return stored
 
 
-def _patch_of(request: GroupCreate) -> TaskPatch:
+def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     """Return the fields that a repeated request sets. The secrets of a list are only for its own links."""
-    names, unset = (*INHERITED, *(("headers", "options") if request.url else ())), TaskCreate()
-    return TaskPatch(
-        **{name: value for name in names if (value := getattr(request.defaults, name)) != getattr(unset, name)}
-    )
+    names, unset = (*_EDITED_FIELDS, *(("headers", "options") if request.url else ())), TaskCreate()
+    fields = {name: value for name in names if (value := getattr(request.defaults, name)) != getattr(unset, name)}
+    if requested.options and not request.url:
+        fields["options"] = requested.options
+    return TaskPatch(**fields)
+
+
+def _group_of(spec: TaskSpec) -> GroupSpec:
+    return spec.group or GroupSpec()
+
+
+def _has_same_selection(first: TaskSpec, second: TaskSpec) -> bool:
+    groups = _group_of(first), _group_of(second)
+    return path_patterns.covers(*groups) and path_patterns.covers(*reversed(groups))
 
 
 def _source_of(group: TaskSpec) -> list[str]:
@@ -322,14 +381,6 @@ def _user_of(group: TaskSpec) -> str:
     return "" if is_encrypted(user) else user
 
 
-def _with_listing(spec: TaskSpec, listing: Listing) -> TaskSpec:
-    assert spec.group is not None
-    group = replace(spec.group, source=listing.source, revision=listing.revision)
-    return replace(spec, out=spec.out or listing.name, group=group)
-
-
 def _covers(listed: TaskSpec, wanted: TaskSpec) -> bool:
     """Return whether the listing for one request has all files of another, with their sizes."""
-    old, new = listed.group or GroupSpec(), wanted.group or GroupSpec()
-    is_wider = set(old.exclude) <= set(new.exclude) and old.include in ((), new.include)
-    return is_wider and request_of(listed) == request_of(wanted)
+    return path_patterns.covers(_group_of(listed), _group_of(wanted)) and request_of(listed) == request_of(wanted)

@@ -1,4 +1,4 @@
-"""Decide which tasks to assign, move and release. Run by the leader; keeps nothing between calls.
+"""Decide which tasks to assign, move, release and remove. Run by the leader; keeps nothing between calls.
 
 Level-triggered: called again after its commands were applied, it proposes nothing. If a response was lost, it proposes
 the same commands again, which the state machine applies only once.
@@ -24,6 +24,7 @@ from ariacluster_node.scheduler.placement import (
     PREFETCH_S,
     Candidate,
     Choice,
+    absent_keeper,
     candidate,
     choose,
     estimated_size,
@@ -32,7 +33,8 @@ from ariacluster_node.scheduler.placement import (
     stays_on,
 )
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Assign, Command, Move, Release, StopSeeding, UseSpare
+from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue_key, requirements_of
 from ariacluster_node.state.retry import counts_tries
@@ -148,6 +150,7 @@ class _Decision:
             self.assign(self._state.queue),
             self._overtake(),
             self._balance(),
+            self._expire(),
         ):
             if commands := list(islice(part, MAX_COMMANDS)):
                 return commands
@@ -170,6 +173,12 @@ class _Decision:
                 with self._guard(task.id):
                     crashed = view is not None and view.vanished and not self._had_network_problem(task)
                     yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
+
+    def _expire(self) -> Iterator[Command]:
+        """Remove the oldest finished tasks beyond `keep_finished`."""
+        finished, limit = self._state.finished, self._state.settings.keep_finished
+        if finished.excess(limit):
+            yield from map(Expire, finished.expired(limit, folders_of(self._state.members), self._now))
 
     def _end_seeding(self) -> Iterator[Command]:
         """End the seeding on nodes that can't do that themselves."""
@@ -321,7 +330,7 @@ class _Decision:
             task = self._state.tasks[place.task_id]
             with self._guard(task.id):
                 connections = self._connections(task, place.origins)
-                if connections is None or self._may_return(task.data_node):
+                if connections is None or self._may_return(task.data_node) or absent_keeper(task, self._views.values()):
                     continue
                 nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
                 if choice := self._choose(task, place.origins, nodes):
@@ -343,7 +352,7 @@ class _Decision:
                 if connections is None:
                     walk.skip_line()
                     continue
-                if self._may_return(task.data_node):
+                if self._may_return(task.data_node) or absent_keeper(task, self._views.values()):
                     continue
                 choice = self._choose(task, place.origins, self._nodes.values())
                 if choice is None:

@@ -7,8 +7,9 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.task import CopyJob, FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
@@ -126,7 +127,8 @@ class Candidate(NamedTuple):
     def has_space(self, requirements: Requirements) -> bool:
         """Return whether its disk has room for the whole file. Partial data that it already has is not deducted; the
         node with that data always qualifies, and if its disk fills up, the task moves."""
-        return requirements.home == self.id or requirements.room <= max(0, self.free)
+        is_home = requirements.home == self.id or self.view.member.folder in requirements.keepers
+        return is_home or requirements.room <= max(0, self.free)
 
     def with_task(self, task: Task, last_assignment: int) -> "Candidate":
         """Return the candidate with one more task; `last_assignment` is its number."""
@@ -224,15 +226,28 @@ def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Str
     return Choice(best.id, _placement_reason(task, best, strategy))
 
 
-def penalties(task: Task, c: Candidate) -> tuple[int, int]:
+def penalties(task: Task, c: Candidate) -> tuple[int, int, int]:
     """Return what counts against the node even if it is idle, lower is better: failures of the task on this node, then
-    missing preferred tags. A busy or unreachable server does not count as a failure of the node."""
+    missing preferred tags, then the distance from a group's keepers. A busy or unreachable server does not count as a
+    failure of the node."""
     if not task.failures and not task.spec.prefer_tags:
-        return (0, 0)
+        return (0, 0, _distance(task, c))
     here = [f for f in task.failures if f.node == c.id and f.kind not in SERVER_PROBLEMS]
     at_fault = sum(f.kind is FailureKind.NODE or f.ran >= 0 for f in here)
     missing = sum(c.view.member.tags.get(key) != value for key, value in task.spec.prefer_tags.items())
-    return (at_fault + len(here) // 2, missing)
+    return (at_fault + len(here) // 2, missing, _distance(task, c))
+
+
+def _distance(task: Task, c: Candidate) -> int:
+    """Return 0 for a keeper that has had a group before, 1 for its target, and more for nodes that would have to deliver it."""
+    if task.listing is None:
+        return 0
+    copy = task.copy_in(c.view.member.folder)
+    if copy is None or copy.surplus:
+        return 3
+    if copy.job is CopyJob.RULE:
+        return 2
+    return 0 if copy.arrived_at else 1
 
 
 def _rank(task: Task, c: Candidate, strategy: Strategy) -> tuple[object, ...]:
@@ -285,6 +300,18 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
     return message("placement.chosen", node=member.name, reasons=parts)
 
 
+def absent_keeper(task: Task, views: Iterable[NodeView]) -> Member | None:
+    """Return the keeper that a group waits for, if all are offline and one has had its files. Another node would have to
+    download all of them again."""
+    if task.listing is None or task.spec.node or task.spec.tags:
+        return None
+    copies = {copy.folder: copy for copy in task.copies if not copy.surplus}
+    keepers = [view for view in views if view.member.folder in copies]
+    if any(view.online for view in keepers):
+        return None
+    return next((view.member for view in keepers if copies[view.member.folder].arrived_at), None)
+
+
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
     """Return whether the task waits for this node, because it has the partial data and its outage is still short."""
     if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
@@ -306,6 +333,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     """Return why a pending task has no node yet."""
     if task.not_before > now:
         return _delay_reason(task, now)
+    if keeper := absent_keeper(task, (c.view for c in candidates)):
+        return message("waiting.keeper", node=keeper.name, status=f"absence.{keeper.absence}")
     requirements = requirements_of(task)
     matching = [c for c in candidates if c.matches(requirements)]
     if not candidates:

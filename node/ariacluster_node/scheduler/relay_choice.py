@@ -41,6 +41,8 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         and not any(hold_for(state, task, origin, now) for origin in origins)
         # Parallel ranges have made an earlier attempt fail.
         and not retry.connection_options(task)
+        # A named list has no server against which a relay could check a link.
+        and not (task.listing and not task.spec.urls)
         # aria2 would give up a connection because its relay is slow.
         and task.spec.options.get("lowest-speed-limit", "0") == "0"
     )

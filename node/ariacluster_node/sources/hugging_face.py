@@ -10,10 +10,11 @@ import msgspec
 from ariacluster.domain.checksums import GIT_BLOB, MAX_BLOB_BYTES
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.session import name_of_server
-from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import check_length, shown
 from ariacluster_node.sources.walk import Page, Walk
 from ariacluster_node.state.retry import details_of
@@ -58,9 +59,9 @@ async def list_hugging_face(walk: Walk) -> Listing:
             if item.path != folder.path:
                 walk.add(_entry(folder, item))
     except GatewayError as error:
-        if error.status != 404 or not folder.path or walk.entries:
+        if error.status != 404 or not folder.path or walk.file_count:
             raise
-    if folder.path and not walk.entries:
+    if folder.path and not walk.file_count:
         walk.add(await _find_file(walk, folder))
         name = name.with_suffix("")
     if revision.gated:
@@ -101,8 +102,11 @@ async def _find_file(walk: Walk, file: HubFolder) -> Entry:
 
 async def _check_access(walk: Walk) -> None:
     """Raise one `GatewayError` now instead of one for each file: anybody may list a gated repository and read its README."""
-    selected = [entry async for entry in in_turns(walk.entries) if walk.is_selected(entry.path)]
-    if largest := max(selected, key=lambda entry: entry.size or 0, default=None):
+    largest: Entry | None = None
+    async for _, entry in in_turns(walk.entries):
+        if largest is None or (entry.size or 0) > (largest.size or 0):
+            largest = entry
+    if largest:
         try:
             await walk.fetch(largest.url, method="HEAD")
         except GatewayError as error:

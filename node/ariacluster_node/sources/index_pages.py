@@ -11,6 +11,7 @@ import msgspec
 
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_names import DEFAULT_NAME
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
@@ -21,7 +22,7 @@ from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at, link_at
-from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import check_length, last_name, shown
 from ariacluster_node.sources.walk import (
     CONNECTIONS,
@@ -214,13 +215,13 @@ async def _in_json(page: Page) -> AsyncIterator[Child]:
 
 
 async def _add_sizes(walk: Walk) -> None:
-    left = enumerate(walk.entries)
+    left = iter(walk.entries)
 
     async def work() -> None:
-        async for position, entry in in_turns(left):
-            if entry.size is None and walk.is_selected(entry.path):
+        async for _, entry in in_turns(left):
+            if entry.size is None:
                 try:
-                    walk.entries[position] = await _with_size(walk, entry)
+                    walk.entries.update(await _with_size(walk, entry))
                 except GatewayError as error:  # its download will show any other error
                     if error.code == LOCAL_SERVER:
                         raise ListingFailed("listing.subfolder", path=shown(entry.path), error=error.message) from None

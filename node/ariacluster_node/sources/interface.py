@@ -5,26 +5,19 @@ from typing import Protocol
 import msgspec
 
 from ariacluster.domain.task import TaskSpec
-
-
-class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A file. `path`: relative to the folder. `url`: on the folder's server, with the login of the folder's link. `checksum`:
-    as in `TaskSpec`. `size` and `version`: see `Listed`. `is_renamed`: the server has it under another path."""
-
-    path: str
-    url: str
-    size: int | None = None
-    checksum: str | None = None
-    version: str = ""
-    is_renamed: bool = False
+from ariacluster_node.sources.entry_table import EntryTable
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """All files of a folder. `name`: a valid name for it. `source` and `revision`: see `GroupSpec`."""
+    """The files of a folder. `source` and `revision`: see `GroupSpec`."""
 
     source: str
     name: str
-    entries: list[Entry]
+    """A valid name for the folder."""
+    entries: EntryTable
+    """The selected files. Their links have the login of the folder's link."""
+    file_count: int
+    """All files that were seen, also those that the patterns leave out."""
     revision: str = ""
 
 

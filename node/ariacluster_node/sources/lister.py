@@ -3,7 +3,7 @@
 import asyncio
 import importlib
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
@@ -62,9 +62,13 @@ class SourceLister:
         if source is None and scheme not in ("http", "https"):
             raise NotAFolder("listing.no_folder")
         try:
-            async with asyncio.timeout(LISTING_TIMEOUT_S):
-                source = source or await (_detect(walk) if detect else _recognize(walk))
-                return await source(walk)
+            with ExitStack() as on_error:
+                on_error.callback(walk.entries.close)  # the traceback would keep the table on the disk
+                async with asyncio.timeout(LISTING_TIMEOUT_S):
+                    source = source or await (_detect(walk) if detect else _recognize(walk))
+                    listing = await source(walk)
+                on_error.pop_all()
+                return listing
         except GatewayError as error:
             raise ListingFailed("listing.failed", error=error.message) from None
         except TimeoutError:

@@ -17,6 +17,9 @@ from ariacluster.domain.url_parser import split
 
 _RAW_BYTE = re.compile("[\udc80-\udcff]")
 
+_PLAIN = re.compile(r"\w[\w .+-]{0,127}+(?:/\w[\w .+-]{0,127}+){0,15}+", re.ASCII)
+"""Fast path: most paths match this, and are clean and valid."""
+
 
 def check_length(path: str) -> None:
     """Raise `ListingFailed` if a path is too long. Call this first: encoding a huge one would block the node."""
@@ -26,6 +29,8 @@ def check_length(path: str) -> None:
 
 def clean_path(path: str) -> str:
     """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1."""
+    if _PLAIN.fullmatch(path):
+        return path
     check_length(path)
     return "/".join(map(_clean_name, path.split("/")))
 
@@ -40,6 +45,8 @@ def _clean_name(name: str) -> str:
 
 def check_path(path: str) -> None:
     """Raise `ListingFailed` if a cleaned path leaves the folder or is too long."""
+    if _PLAIN.fullmatch(path):
+        return
     if {"", ".", ".."}.intersection(path.split("/")):
         raise ListingFailed("listing.outside", path=shown(path))
     try:

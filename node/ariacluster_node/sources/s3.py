@@ -8,10 +8,11 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.file_names import split_extension
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.sources.http_folders import link_at
-from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import last_name, shown
 from ariacluster_node.sources.walk import Page, Walk, check_count
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
@@ -61,7 +62,7 @@ async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
             return single
         raise
     name = await _add_objects(walk, *found)
-    if not (bucket or walk.entries) and (single := await _as_object(walk)):
+    if not (bucket or walk.file_count) and (single := await _as_object(walk)):
         return single
     return walk.listing("s3", name)
 

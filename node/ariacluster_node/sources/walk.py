@@ -11,21 +11,22 @@ from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.listing import MAX_ENTRIES, Entry
 from ariacluster.domain.task import FailureKind, GroupSpec, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.response_headers import encoding_of
 from ariacluster_node.gateway.session import Response, Session
-from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.entry_table import EntryTable
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import check_path, clean_path, last_name, shown
-from ariacluster_node.state.task_commands import MAX_TASKS
 from ariacluster_node.system.concurrency import in_turns, race
-
-MAX_ENTRIES = MAX_TASKS
-"""Limit of files, and separately of folders."""
 
 MAX_KEPT_CHARS = 400 * MAX_ENTRIES
 """Limit of all paths and links together."""
+
+MAX_FOLDERS, MAX_FOLDER_CHARS = 250_000, 100_000_000
+"""Limits of the folders, and of their paths and links together. They wait in memory until they are read."""
 
 MAX_PAGE_BYTES = 96 * 1024 * 1024
 """WebDAV takes up to 900 bytes for a file, and a folder may have 100,000."""
@@ -33,7 +34,7 @@ MAX_PAGE_BYTES = 96 * 1024 * 1024
 MAX_FOLDER_BYTES = 32 * 1024 * 1024
 """Enough for 100,000 files with the longest names."""
 
-MAX_TOTAL_BYTES = 1024 * 1024 * 1024
+MAX_TOTAL_BYTES = 1024 * MAX_ENTRIES
 
 SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
 """A listing may have this many pages, and one more for so many files. Real pages have about 1,000 files."""
@@ -43,7 +44,7 @@ MAX_REPEATS = 24
 
 MAX_VERSION_CHARS = 200
 MAX_FILE_BYTES = 2**45
-"""A larger size counts as unknown, so that the sum of all fits into 63 bits."""
+"""A larger size counts as unknown. No usual file system could store the file."""
 
 CONNECTIONS = 6
 """As in browsers. Python's `http.server` drops further ones that arrive at the same time."""
@@ -110,14 +111,14 @@ class Walk:
     def __init__(self, spec: TaskSpec, session: Session) -> None:
         self.spec, self.link, self.session = spec, spec.urls[0], session
         group = spec.group or GroupSpec()
-        self.is_selected = path_patterns.selector(group.include, group.exclude)
-        self.entries: list[Entry] = []
+        self.entries = EntryTable()
+        """The selected files."""
+        self.file_count = 0
+        """All files, selected or not."""
+        self._is_selected = path_patterns.group_selector(group)
         self._is_excluded = path_patterns.matcher(group.exclude)
-        self._is_folder: dict[str, bool] = {}
-        """The paths of the selected files, and of the folders above them."""
-        self._empty_files: set[str] = set()
         self._pages: set[int] = set()
-        self._folders = self._kept_chars = self._received_bytes = 0
+        self._folders = self._folder_chars = self._kept_chars = self._received_bytes = 0
 
     async def fetch(
         self,
@@ -161,37 +162,23 @@ class Walk:
         if hash(token) in self._pages:
             raise ListingFailed("listing.endless")
         self._pages.add(hash(token))
-        check_pages(len(self._pages), len(self.entries))
+        check_pages(len(self._pages), self.file_count)
 
     def add(self, entry: Entry) -> None:
         """Add a file with its path as the server has it. Only a selected file must have a valid path."""
         path = clean_path(entry.path)
-        if self.is_selected(path):
-            check_path(path)
-            self._claim(path, is_empty=entry.size == 0)
-        version = entry.version if len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable() else ""
-        size, is_renamed = valid_size(entry.size), path != entry.path
-        self.entries.append(replace(entry, path=path, size=size, version=version, is_renamed=is_renamed))
-        self._keep(path, entry.url)
-
-    def _claim(self, path: str, *, is_empty: bool) -> None:
-        if is_empty:
-            self._empty_files.add(path)
-        is_folder = False
-        while path and path not in self._is_folder:
-            self._is_folder[path] = is_folder
-            self._kept_chars += len(path) if is_folder else 0
-            path, is_folder = path.rpartition("/")[0], True
-        if is_folder and path in self._empty_files:  # some tools mark a folder on S3 with an empty object
-            self._is_folder[path] = True
-        if path and not (is_folder and self._is_folder[path]):
-            raise ListingFailed("listing.collision", path=shown(path))
-
-    def _keep(self, path: str, url: str) -> None:
-        self._kept_chars += len(path) + len(url)
-        check_count(max(len(self.entries), self._folders))
+        self.file_count += 1
+        self._kept_chars += len(path) + len(entry.url)
+        check_count(self.file_count)
         if self._kept_chars > MAX_KEPT_CHARS:
             raise ListingFailed("listing.too_large")
+        if not self._is_selected(path):
+            return
+        check_path(path)
+        version = entry.version if len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable() else ""
+        size, is_renamed = valid_size(entry.size), path != entry.path
+        if taken := self.entries.add(replace(entry, path=path, size=size, version=version, is_renamed=is_renamed)):
+            raise ListingFailed("listing.collision", path=shown(taken))
 
     async def descend(
         self, url: str, read: Callable[[str], Awaitable[Sequence[Child]]], workers: int = CONNECTIONS
@@ -222,29 +209,31 @@ class Walk:
     def _add_child(self, folder: _Folder, child: Child) -> _Folder | None:
         """Add a file, or return a folder that must be read."""
         original = f"{folder.path}/{child.name}" if folder.path else child.name
-        path, url = clean_path(original), folder.url + child.url
-        if child.is_folder and self._is_excluded(path):
-            return None
-        if "/" in child.name and (child.is_folder or self.is_selected(path)):
-            raise ListingFailed("listing.outside", path=shown(path))
+        url = folder.url + child.url
         if not child.is_folder:
+            if "/" in child.name and self._is_selected(path := clean_path(original)):
+                raise ListingFailed("listing.outside", path=shown(path))
             self.add(Entry(path=original, url=url, size=child.size, version=child.version))
             return None
+        if self._is_excluded(path := clean_path(original)):
+            return None
+        if "/" in child.name:
+            raise ListingFailed("listing.outside", path=shown(path))
         check_path(path)
         self._folders += 1
-        self._keep(path, url)
+        self._folder_chars += len(path) + len(url)
+        if self._folders > MAX_FOLDERS or self._folder_chars > MAX_FOLDER_CHARS:
+            raise ListingFailed("listing.too_large")
         return folder._replace(url=url, path=original)
 
     def listing(self, source: str, name: str = "", revision: str = "") -> Listing:
         """Return the result. `name`: by default the last one in the link."""
-        if not self.entries:
+        if not self.file_count:
             raise ListingFailed("listing.empty")
         name = name or last_name(self.link)
         # The folder of a task can't begin with a tilde.
         name = clean_path(name.lstrip("~") if name.strip(".~") else split(self.link).host.strip("[]"))
-        files = (entry for entry in self.entries if not self._is_folder.get(entry.path))
-        entries = sorted(files, key=lambda entry: entry.path)
-        return Listing(source=source, name=name, entries=entries, revision=revision)
+        return Listing(source=source, name=name, entries=self.entries, file_count=self.file_count, revision=revision)
 
 
 def valid_size(size: int | None) -> int | None:

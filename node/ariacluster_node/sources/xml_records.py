@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from xml.parsers import expat
 
 from ariacluster.domain.errors import ListingFailed
-from ariacluster.domain.xml_chunks import MAX_TAG_BYTES
+from ariacluster.xml_chunks import MAX_TAG_BYTES
 from ariacluster_node.system.concurrency import in_turns
 
 CHUNK_BYTES = 16 * 1024

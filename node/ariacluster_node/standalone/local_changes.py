@@ -23,11 +23,9 @@ from ariacluster_node.state.commands import (
     Command,
     Complete,
     CompleteEarlier,
-    ConfirmGroup,
     Dismiss,
     Edit,
     Fail,
-    GroupCommand,
     HandoffDone,
     ImportRemovals,
     ImportTask,
@@ -38,7 +36,6 @@ from ariacluster_node.state.commands import (
     Refusal,
     Relink,
     Remove,
-    ReplaceFile,
     ReportCopy,
     Resume,
     Retry,
@@ -48,10 +45,11 @@ from ariacluster_node.state.commands import (
     Start,
     StopSeeding,
     Submit,
+    Sync,
     UseOrigin,
     Withdraw,
 )
-from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash, outdated, without_files
+from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash, without_files
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
@@ -61,13 +59,12 @@ from ariacluster_node.state.state_machine import ApplyResult, apply
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 STOPPED = (PAUSED, FAILED, CANCELED)
 
-RunControl = Pause | Resume | Cancel | Retry | Relink | ReplaceFile
+RunControl = Pause | Resume | Cancel | Retry | Relink | Sync
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
     RunControl | Edit | SetQueuePosition | Remove | Dismiss | RecordSeeding | StopSeeding | SetCheckpoint | RecordDocument
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
-    | GroupCommand
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
 
@@ -139,13 +136,8 @@ class LocalTable:
         applied = apply(state, replace(proposal, commands=commands, credential=None))
         state.history = history
         dismissed = {command.task for command in commands if isinstance(command, Dismiss)}
-        named = {command.task for command in commands if isinstance(command, Submit | _LOCAL)}
         for change in applied.changes:
-            # The cluster derives the state of a group itself, and one of its files doesn't make it this node's own.
-            if (task := change.after or change.before) and (
-                not task.is_group or task.id in named or task.id in self.changes
-            ):
-                self._record(change, dismissed)
+            self._record(change, dismissed)
         for command, outcome in zip(commands, applied.outcomes, strict=True):
             if outcome is None and isinstance(command, RunControl) and command.task in self.changes:
                 self.changes[command.task] = replace(self.changes[command.task], has_run_control=True)
@@ -153,7 +145,7 @@ class LocalTable:
         return applied._replace(outcomes=tuple(next(outcomes) if one else refusal for one in is_allowed), events=())
 
     def _allows(self, command: Command) -> bool:
-        if isinstance(command, Submit | ConfirmGroup):  # a target that has all files needs no other node
+        if isinstance(command, Submit):
             return True
         if not isinstance(command, _LOCAL):
             return False
@@ -180,8 +172,6 @@ class LocalTable:
             known = replace(known, dismissed=task.result.manifest)
         self._changed.add(task.id)
         self.changes[task.id] = replace(known, task=after, with_data=self.state.removed_ids.get(task.id, False))
-        if task.is_group:
-            return
         if before is not None and before.state is TaskState.PENDING:
             self.queue.discard(before)
         if after is not None and after.state is TaskState.PENDING:
@@ -228,8 +218,6 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
 def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
     task = cluster.tasks[own.id]
-    if own.is_group:
-        return _merged_group(change.base, own, task)
     if task.state is not CANCELED or change.base.state is CANCELED:
         state = ClusterState()
         state.members, state.settings = cluster.members, cluster.settings
@@ -241,23 +229,27 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         task = _with_seeding(change, own, task)
         if own.hidden and task.state is own.state and not task.seeding:
             task = replace(task, hidden=True)
-    if (result := _new_result(change)) is None:
+    if (result := _new_result(change)) is None or task.listing:  # All attempts of a group share its manifest.
         return task
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
     return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
 
 
-def _merged_group(base: Task, own: Task, known: Task) -> Task:
-    """Return a group with the edits of both sides, and the file count of the side that has listed it last."""
-    spec = replace(known.spec, **{name: getattr(own.spec, name) for name in _edited_fields(base, own, known)})
-    has_listed = own.attempt > base.attempt or not base.expected_files
-    latest = own if has_listed and own.attempt >= known.attempt else known
-    is_confirmed = any(
-        one.is_confirmed and (one.attempt, one.spec.deliver_to) == (latest.attempt, spec.deliver_to)
-        for one in (own, known)
-    )
-    return replace(latest, spec=spec, is_confirmed=is_confirmed, link_revision=known.link_revision)
+def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState) -> Task:
+    """Return the cluster's version of a group with the keepers of both sides and the later listing.
+
+    It runs again if a user has synced or retried it here, or if it is to get a keeper.
+    """
+    assert own.listing is not None
+    unknown = [copy for copy in own.copies if not (known.copy_in(copy.folder) or base.copy_in(copy.folder))]
+    if own.outdated_attempt == base.outdated_attempt and own.spec.group == base.spec.group and not unknown:
+        return known
+    if known.listing is None or own.listing.listed_at > known.listing.listed_at:
+        known = replace(known, spec=replace(known.spec, group=own.spec.group))
+    known = without_files(cluster, replace(known, copies=(*known.copies, *unknown)), own.updated_at)
+    state = known.state if known.state in (PAUSED, CANCELED) else TaskState.PENDING
+    return replace(known, state=state, outdated_attempt=max(known.attempt, own.outdated_attempt))
 
 
 def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
@@ -332,13 +324,11 @@ def _new_result(change: LocalChange) -> Result | None:
 def _with_progress(base: Task, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
     known = cluster.tasks[own.id]
-    if own.outdated_attempt > known.outdated_attempt == base.outdated_attempt:
-        known = replace(
-            outdated(cluster, known, own.spec), state=TaskState.PENDING, outdated_attempt=own.outdated_attempt
-        )
+    if own.listing:
+        known = _with_sync(base, own, known, cluster)
     if known.result is not None and known.result == base.result != own.result and _holders(known) <= _holders(base):
         # Its files were lost, and the user has asked for them again.
-        known = replace(without_files(cluster, known), state=TaskState.PENDING)
+        known = replace(without_files(cluster, known, own.updated_at), state=TaskState.PENDING)
     if known.result is not None:
         return known
     runs_elsewhere = known.assigned_to not in (None, me)
@@ -355,7 +345,8 @@ def _with_progress(base: Task, own: Task, cluster: ClusterState, me: str) -> Tas
 def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
     """Return the fields of the spec that the cluster's task takes from this node's."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
-    if known.result is not None:
+    names -= {"group"}  # see `_with_sync`
+    if known.result is not None and not known.listing:
         # An edit of any other field would be refused as a whole.
         names &= (
             {"deliver_to", "copies", "options"}
@@ -373,7 +364,7 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     """Yield the commands that give the cluster's task the fields that the user has changed here."""
     names = _edited_fields(base, own, known)
     current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
-    if edited.urls != current.urls:
+    if edited.urls != current.urls and not known.listing:
         yield Relink(base.id, edited.urls, edited.headers)
         current = replace(with_links(current, edited.urls), headers=edited.headers, document=None)
     if edited != current and spec_size(edited) <= MAX_SPEC_BYTES:

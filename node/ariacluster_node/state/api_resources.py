@@ -23,7 +23,7 @@ from ariacluster_node.system.status_report import NodeView, Progress
 DEFAULT_SETTINGS = ClusterSettings()
 
 
-_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document", "group", "parent"}
+_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document", "group"}
 _COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) - _CONVERTED
 """Task options that the API shows unchanged."""
 
@@ -85,7 +85,7 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=_file_choice(task),
-        needs_link=_needs_link(task) and not _is_folder_link(task),
+        needs_link=_needs_link(task) and not (task.listing or _is_folder_link(task)),
         needs_login=_needs_login(task),
         is_folder_link=_is_folder_link(task),
         can_keep=can_keep(task),
@@ -96,13 +96,8 @@ def task_resource(
     )
 
 
-def path_in_group(task: Task, group: Task) -> str:
-    """Return the name of a file with its subfolders, which tell it from others of that name."""
-    return f"{task.spec.dir}/{name_of(task)}".removeprefix(f"{group.spec.path}/").lstrip("/")
-
-
 def _file_choice(task: Task) -> str | None:
-    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.spec.listed:
+    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.listing:
         return None
     if task.torrent:
         has_started = task.checkpoint is not None and task.checkpoint.completed > 0

@@ -333,8 +333,6 @@ def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
     if command.replaces is not None and command.replaces != merge_rules.task_hash(known):
         return Refusal("conflict", message("refused.edited", id=task.id))
     state.latest_at = max(state.latest_at, task.updated_at)  # the other cluster had its own time
-    if task.is_group:  # its state follows from the files that are here
-        task = msgspec.structs.replace(task, state=known.state if known else TaskState.PENDING)
     if known is None:
         state.put(msgspec.structs.replace(task, seq=state.next_seq))
         state.next_seq += 1

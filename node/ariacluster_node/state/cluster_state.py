@@ -6,24 +6,19 @@ Tasks are frozen, so the versions before and after a change can be passed around
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator
-from enum import Enum, auto
-from itertools import islice
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
-from sortedcontainers import SortedDict
+from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import Member
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.settings import DAY_S, ClusterSettings
 from ariacluster.domain.task import (
-    DOWNLOADED,
     TRANSITIONS,
-    Copy,
-    CopyJob,
     CopyState,
     Task,
     TaskSpec,
@@ -42,11 +37,14 @@ from ariacluster_node.system.node_info import Membership
 
 MAX_REMOVED_IDS = 262_144
 """Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
-the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files of the largest group."""
+the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files after the list was emptied."""
 
 DROP_BATCH = 4096
 """Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
 `OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
+
+MIN_AGE_MS = 1000 * DAY_S
+"""A task stays this long after it has ended, so that you and your programs can see the results of a long list."""
 
 EMPTY: dict[str, str] = {}
 
@@ -79,147 +77,88 @@ class Change(NamedTuple):
     after: Task | None
 
 
-class TaskList:
-    """Ids of tasks by `seq`: all, and those in each state."""
+class FinishedTasks:
+    """An index of the completed and canceled single downloads, which finds those beyond `keep_finished` without a scan.
+
+    The methods take the time in ms, and the ids of the download folders that the members have.
+    """
 
     def __init__(self) -> None:
-        self.ids: SortedDict[int, str] = SortedDict()
-        self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
-
-    @property
-    def states(self) -> dict[TaskState, int]:
-        return {state: len(ids) for state, ids in self.by_state.items()}
-
-    def first(self, state: TaskState) -> str:
-        """Return the id of the oldest task in this state; empty if there is none."""
-        return next(iter(self.by_state[state].values()), "")
+        self.count = 0
+        """Includes the tasks that can't be removed."""
+        self._unused: dict[frozenset[str], SortedList[tuple[int, str]]] = {}
+        """`_kept_until` and id of the tasks that aren't in use, by `_needed_folders`. A task loses its files without any
+        change of its own when their node leaves the cluster, and this way all such tasks are skipped in one step."""
 
     def add(self, task: Task) -> None:
-        self.ids[task.seq] = self.by_state[task.state][task.seq] = task.id
+        if not _is_counted(task):
+            return
+        self.count += 1
+        if _is_in_use(task):
+            return
+        needed = _needed_folders(task)
+        if needed not in self._unused:
+            self._unused[needed] = SortedList()
+        self._unused[needed].add((_kept_until(task), task.id))
 
     def remove(self, task: Task) -> None:
-        del self.ids[task.seq], self.by_state[task.state][task.seq]
+        if not _is_counted(task):
+            return
+        self.count -= 1
+        if _is_in_use(task):
+            return
+        needed = _needed_folders(task)
+        self._unused[needed].remove((_kept_until(task), task.id))
+        if not self._unused[needed]:
+            del self._unused[needed]
 
-    def update(self, before: Task, after: Task) -> None:
-        """Follow a change that keeps the task's spec."""
-        if before.state is not after.state:
-            self.by_state[after.state][after.seq] = self.by_state[before.state].pop(before.seq)
+    def excess(self, limit: int) -> int:
+        """Return the number of tasks beyond `limit`. A limit of 0 keeps all."""
+        return max(0, self.count - limit) if limit > 0 else 0
 
+    def expired(self, limit: int, folders: Collection[str], now: int) -> Iterator[str]:
+        """Yield the ids of the tasks to remove, the oldest first."""
+        lists = [entries for needed, entries in self._unused.items() if not _has_lost_folders(needed, folders)]
+        old_enough = takewhile(lambda entry: entry[0] < now, heapq.merge(*lists))
+        for _, task_id in islice(old_enough, self.excess(limit)):
+            yield task_id
 
-class CopyFlag(Enum):
-    """A fact about the copy of one file that its group shows."""
-
-    JOB = auto()
-    CANCELABLE = auto()
-    ERROR = auto()
-    DAMAGED = auto()
-    AWAY = auto()
-    VERIFY = auto()
-    LEFT_OUT = auto()
-
-
-def _flags_of(copy: Copy) -> list[CopyFlag]:
-    facts = (
-        (CopyFlag.JOB, copy.job),
-        (CopyFlag.CANCELABLE, copy.job >= CopyJob.USER),
-        (CopyFlag.ERROR, copy.job and copy.error),
-        (CopyFlag.DAMAGED, copy.state is CopyState.DAMAGED),
-        (CopyFlag.AWAY, copy.state is CopyState.AWAY),
-        (CopyFlag.VERIFY, copy.verify),
-        (CopyFlag.LEFT_OUT, copy.left_out),
-    )
-    return [flag for flag, applies in facts if applies]
+    def may_expire(self, task: Task, limit: int, folders: Collection[str], now: int) -> bool:
+        """Return whether the task may be removed, whether or not it is the oldest."""
+        if not self.excess(limit) or not _is_counted(task) or _is_in_use(task):
+            return False
+        return _kept_until(task) < now and not _has_lost_folders(_needed_folders(task), folders)
 
 
-class GroupFiles(TaskList):
-    """The tasks of a group's files, and their totals."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.by_path: dict[str, tuple[str, ...]] = {}
-        """Ids of the listed files by `TaskSpec.path`. Both sides of a partition may have added one."""
-        self.total_bytes = self.downloaded_bytes = self.recorded_bytes = self.unsized_count = 0
-        self.stored: dict[str, int] = {}
-        """The number of intact copies in each folder."""
-        self.kept: dict[str, int] = {}
-        """The number of files that each folder keeps or is getting, without those that only pass through it."""
-        self.bytes_by_folder: dict[str, int] = {}
-        self.bytes_by_type: dict[str, int] = {}
-        self.assigned: dict[str, int] = {}
-        """The number of files that each node works on."""
-        self.copy_rules: dict[str, int] = {}
-        """The number of files with each value of `copies`, which a user can change for a single file."""
-        self.flagged: dict[tuple[str, CopyFlag], set[str]] = {}
-        """Ids by a folder, and a flag of their copy in it."""
-
-    @property
-    def downloaded_count(self) -> int:
-        return sum(len(self.by_state[state]) for state in DOWNLOADED)
-
-    @property
-    def file_type(self) -> str:
-        """The type that most downloaded bytes have."""
-        return max(sorted(self.bytes_by_type), key=self.bytes_by_type.__getitem__, default="other")
-
-    def count_in(self, folder: str) -> int:
-        """Return the number of files that a folder has, even if its disk is not mounted."""
-        return self.stored.get(folder, 0) + len(self.flagged.get((folder, CopyFlag.AWAY), ()))
-
-    def example(self, folder: str, *flags: CopyFlag) -> str:
-        """Return the id of a file whose copy in the folder has one of the flags, preferably the first; empty if none has."""
-        return next((task_id for flag in flags for task_id in self.flagged.get((folder, flag), ())), "")
-
-    def add(self, task: Task) -> None:
-        super().add(task)
-        if task.spec.listed:
-            self.by_path[task.spec.path] = tuple(sorted([*self.by_path.get(task.spec.path, ()), task.id]))
-        _count(self.copy_rules, str(task.spec.copies), 1)
-        self._count(task, 1)
-
-    def remove(self, task: Task) -> None:
-        super().remove(task)
-        if others := tuple(one for one in self.by_path.pop(task.spec.path, ()) if one != task.id):
-            self.by_path[task.spec.path] = others
-        _count(self.copy_rules, str(task.spec.copies), -1)
-        self._count(task, -1)
-
-    def update(self, before: Task, after: Task) -> None:
-        super().update(before, after)
-        self._count(before, -1)
-        self._count(after, 1)
-
-    def _count(self, task: Task, sign: int) -> None:
-        """Add the task to the totals, or with a `sign` of -1 subtract it."""
-        size = sign * (task.result.total_bytes if task.result else task.size)
-        self.total_bytes += size
-        self.recorded_bytes += sign * recorded_bytes(task)
-        self.unsized_count += sign * is_unsized(task)
-        if kind := file_type(task):
-            self.downloaded_bytes += size
-            _count(self.bytes_by_type, kind, size)
-        if node := task.assigned_to:
-            _count(self.assigned, node, sign)
-        for copy in task.copies:
-            if copy.state is CopyState.STORED:
-                _count(self.stored, copy.folder, sign)
-            if copy.state not in (CopyState.WANTED, CopyState.DAMAGED):
-                _count(self.bytes_by_folder, copy.folder, size)
-            if not copy.is_temporary:
-                _count(self.kept, copy.folder, sign)
-            for flag in _flags_of(copy):
-                ids = self.flagged.setdefault((copy.folder, flag), set())
-                (ids.add if sign > 0 else ids.discard)(task.id)
-                if not ids:
-                    del self.flagged[copy.folder, flag]
+def _is_counted(task: Task) -> bool:
+    return task.listing is None and task.state in (TaskState.COMPLETED, TaskState.CANCELED)
 
 
-def recorded_bytes(task: Task) -> int:
-    """Return the downloaded bytes that the log knows of."""
-    return task.result.total_bytes if task.result else task.checkpoint.completed if task.checkpoint else 0
+def _is_in_use(task: Task) -> bool:
+    """Return whether the task seeds, asks for `copies`, has a pending transfer or check, or has lost a file."""
+    if task.seeding or task.spec.copies:
+        return True
+    if task.state is TaskState.CANCELED or task.is_dry_run:
+        return False
+    if task.delivery_due or any(copy.job or copy.surplus or copy.verify for copy in task.copies):
+        return True
+    return not task.copies or any(copy.state is not CopyState.STORED for copy in task.copies)
 
 
-def is_unsized(task: Task) -> bool:
-    return not (task.result or task.size) and (task.spec.listed is None or task.spec.listed.size is None)
+def _kept_until(task: Task) -> int:
+    """Return when the task is a day old and has no valid share link, in ms since the epoch."""
+    return max(task.updated_at + MIN_AGE_MS, task.shared_until)
+
+
+def _needed_folders(task: Task) -> frozenset[str]:
+    """Return the folders with the files of a completed task. A canceled task has no files to lose."""
+    if task.state is TaskState.CANCELED:
+        return frozenset()
+    return frozenset(copy.folder for copy in task.copies)
+
+
+def _has_lost_folders(needed: frozenset[str], folders: Collection[str]) -> bool:
+    return bool(needed) and needed.isdisjoint(folders)
 
 
 class ClusterState:
@@ -279,10 +218,8 @@ class ClusterState:
         self.queue = PendingQueue()
         self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
         self.order: SortedDict[int, str] = SortedDict()
-        self.groups: dict[str, GroupFiles] = {}
-        """By the group's id. In a merge, files may arrive before their group. Only `order` and `rows` have groups, too."""
-        self.rows = TaskList()
-        """The tasks that lists show: groups, and downloads outside of them."""
+        self.groups: dict[str, None] = {}
+        """Tasks that are groups."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
@@ -298,18 +235,10 @@ class ClusterState:
         self.hidden: set[str] = set()
         self.followed: set[str] = set()
         """Tasks whose link has led to a torrent."""
+        self.finished = FinishedTasks()
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
-
-    def all_groups(self) -> Iterator[Task]:
-        """Yield the groups in order of submission."""
-        found = (task for task in map(self.tasks.get, self.groups) if task and task.is_group)
-        return iter(sorted(found, key=lambda group: group.seq))
-
-    def file_ids(self, group_id: str) -> list[str]:
-        """Return the ids of a group's files in order of submission."""
-        return list(map(files.ids.__getitem__, files.ids)) if (files := self.groups.get(group_id)) else []
 
     def assigned_to(self, node: str) -> Iterator[Task]:
         """Yield the tasks that are assigned to `node`, in queue order."""
@@ -406,7 +335,6 @@ class ClusterState:
             self._unindex(before)
             self._index(task)
             self._update_links(before, task)
-            self._update_group(before, task)
         else:
             self.load(task)
         if task.assigned_to is not None and (before is None or before.attempt != task.attempt):
@@ -419,15 +347,15 @@ class ClusterState:
         self.spec_bytes += spec_size(task.spec)
         self._index(task)
         self.order[task.seq] = task.id
-        self._join_group(task)
         if task.state not in INACTIVE:
             self._index_links(task)
 
     def _index(self, task: Task) -> None:
         self.tasks[task.id] = task
-        if task.is_group:
-            return
+        if task.listing:
+            self.groups[task.id] = None
         self.by_state[task.state][task.seq] = task.id
+        self.finished.add(task)
         if task.state is TaskState.PENDING:
             self.queue.add(task)
         if info_hash := active_torrent(task):
@@ -460,7 +388,6 @@ class ClusterState:
             self._unindex_links(task)
         del self.tasks[task.id]
         del self.order[task.seq]
-        self._leave_group(task)
         self.note_removed(task.id, with_data)
 
     def note_removed(self, task_id: str, with_data: bool = False) -> None:
@@ -552,26 +479,6 @@ class ClusterState:
         reason = message("refused.attempt_over", attempt=attempt, id=task.id, state=task.state, now=task.attempt)
         return Refusal("stale_attempt", reason)
 
-    def _update_group(self, before: Task, after: Task) -> None:
-        if before.spec is not after.spec:
-            self._leave_group(before)
-            self._join_group(after)
-        else:
-            self._list_of(after).update(before, after)
-
-    def _list_of(self, task: Task) -> TaskList:
-        return self.groups[task.spec.parent] if task.spec.parent and not task.is_group else self.rows
-
-    def _join_group(self, task: Task) -> None:
-        if task.group_id and task.group_id not in self.groups:
-            self.groups[task.group_id] = GroupFiles()
-        self._list_of(task).add(task)
-
-    def _leave_group(self, task: Task) -> None:
-        self._list_of(task).remove(task)
-        if (files := self.groups.get(task.group_id)) and not files.ids and task.group_id not in self.tasks:
-            del self.groups[task.group_id]
-
     def _update_links(self, before: Task, after: Task) -> None:
         """Update the duplicate index if the task's links or its activity changed."""
         same = before.spec is after.spec or before.spec.urls == after.spec.urls
@@ -598,9 +505,9 @@ class ClusterState:
                 del self._by_link[key]
 
     def _unindex(self, task: Task) -> None:
-        if task.is_group:
-            return
+        self.groups.pop(task.id, None)
         del self.by_state[task.state][task.seq]
+        self.finished.remove(task)
         if task.state is TaskState.PENDING:
             self.queue.discard(task)
         if info_hash := active_torrent(task):

@@ -45,38 +45,6 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Identifies a request that may be repeated, also after the task was edited; 0 for others."""
     resolve_delivery: bool = False
     """For tasks of users: without `deliver_to`, the settings decide; with one that matches no node, the task is refused."""
-    group_attempt: int = 0
-    """For a file of a group: see `OpenGroup`."""
-
-
-class OpenGroup(msgspec.Struct, frozen=True, tag="open_group"):
-    """Keep a group from completing while its files are added, replaced or removed, which takes many proposals. `attempt` must
-    be its next attempt number, and fences off earlier requests. A new group is open, with attempt 0."""
-
-    task: str
-    attempt: int
-
-
-class CloseGroup(msgspec.Struct, frozen=True, tag="close_group"):
-    """Record that an open group has all its files. Refused if it has fewer than `min_files`."""
-
-    task: str
-    attempt: int
-    min_files: int = 1
-
-
-class ConfirmGroup(msgspec.Struct, frozen=True, tag="confirm_group"):
-    """Complete a group whose targets have just checked all its files. Refused if they have reported one as missing."""
-
-    task: str
-    attempt: int
-
-
-class AbandonGroup(msgspec.Struct, frozen=True, tag="abandon_group"):
-    """Fail a group whose files nobody adds any more."""
-
-    task: str
-    attempt: int
 
 
 class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
@@ -295,19 +263,23 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
     expected_hash: int = 0
 
 
-class ReplaceFile(msgspec.Struct, frozen=True, tag="replace_file"):
-    """Download a group's file again with another spec, whatever its state. In each folder, the old file stays until the new one
-    replaces it. `expected_hash`: see `Edit`."""
+class Sync(msgspec.Struct, frozen=True, tag="sync"):
+    """Run a group again, whatever its state, so that all its keepers get what they lack of the listing in `spec`."""
 
     task: str
     spec: TaskSpec
+    """It may differ from the group's like that of an `Edit`, and in its `group`. Its `deliver_to` is ignored."""
     expected_hash: int
+    """See `Edit`."""
+    deliver_to: str | None = None
+    """The nodes that become further keepers."""
     paused: bool = False
+    """The group waits until it is resumed. One that is paused stays so in any case."""
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
     """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change, and its
-    options while it seeds. The links of a listed file may get another login.
+    options while it seeds. The link of a group may get another login.
 
     `expected_hash`: `task.spec_hash` of the spec that the change is based on, so that concurrent changes are not lost.
     `size`: new size in bytes, 0 if unknown, None if unchanged.
@@ -359,6 +331,13 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
 class Dismiss(msgspec.Struct, frozen=True, tag="dismiss"):
     """Remove a task that has ended. If its files still need it (`has_duties`), only hide it from aria2 clients; the leader
     dismisses it again when they don't."""
+
+    task: str
+
+
+class Expire(msgspec.Struct, frozen=True, tag="expire"):
+    """Remove a finished task that exceeds the setting `keep_finished`; its files stay. Refused if the task must stay by now,
+    for example because a user has retried or shared it."""
 
     task: str
 
@@ -415,13 +394,8 @@ class DropCopy(msgspec.Struct, frozen=True, tag="drop_copy"):
 
 
 class FinishDelivery(msgspec.Struct, frozen=True, tag="finish_delivery"):
-    """Complete the delivery, if the files have reached all targets that are still reachable."""
-
-    task: str
-
-
-class LoseFiles(msgspec.Struct, frozen=True, tag="lose_files"):
-    """Fail the attempt, if no copy is left to deliver, or the file keeps disappearing before its group is whole."""
+    """Complete the delivery if the files have reached all targets that are still reachable. If no copy is left to deliver,
+    fail the attempt."""
 
     task: str
 
@@ -672,12 +646,10 @@ AttemptCommand = RecordDocument | HandoffDone | Start | Fail | Release | Withdra
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
     | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
-    | SetCheckpoint | RecordDocument | ReplaceFile
+    | SetCheckpoint | RecordDocument | Sync
 )  # fmt: skip
 """Commands that change one task."""
 
-GroupCommand = OpenGroup | CloseGroup | ConfirmGroup | AbandonGroup
-"""Commands that apply only to a group."""
 
 MemberCommand = (
     Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
@@ -691,16 +663,19 @@ AccessCommand = SetLock | Invite | Admit | SetRemoving
 MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | ImportRemovals | RecordMerge | MergeInto
 """Commands that merge clusters."""
 
-CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDelivery | LoseFiles
+CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDelivery
 """Commands about the copies of one task."""
 
 Command = (
-    TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | RecordShare | RevokeLinks | UpdateSettings
-    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | GroupCommand
+    TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
+    | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand
 )  # fmt: skip
 
-COMMAND_VERSION = 1
-"""Newest command version that this program understands. Version 1 is everything up to the first release.
+OLDEST_COMMAND_VERSION = 2
+"""Older nodes have a task for each file of a group, and can't be in one cluster with this program."""
+
+COMMAND_VERSION = 2
+"""Newest command version that this program understands. Version 2 is that of the first release.
 
 After a release, raise it and add the command to `COMMAND_SINCE` when you add a command, or a field to a command or to a
 struct inside one. The command is refused until all members understand it.

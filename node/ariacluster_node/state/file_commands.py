@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN
+from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, TAKEN_AWAY
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     FINAL,
@@ -25,15 +25,15 @@ from ariacluster.domain.task import (
 )
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands
+from ariacluster_node.state import failure_commands, keepers
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import (
     CancelCopy,
     Dismiss,
     DropCopy,
+    Expire,
     Fail,
     FinishDelivery,
-    LoseFiles,
     Outcome,
     RecordShare,
     Refusal,
@@ -44,8 +44,9 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.delivery_rules import targets
+from ariacluster_node.state.delivery_rules import ALL, targets
 from ariacluster_node.state.file_locations import (
+    INCOMPLETE,
     Folders,
     copies_with_files,
     copy_hash,
@@ -68,7 +69,7 @@ MAX_LOST_FILES = 16
 _SPEED_OPTIONS = {"split", "max-connection-per-server", "min-split-size", "max-download-limit", "lowest-speed-limit"}
 """Options that don't change what a server sends."""
 
-_BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, CopyState.WANTED)
+_BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, *INCOMPLETE)
 
 _OUTDATED = Refusal("conflict", "file_error.outdated")
 
@@ -105,7 +106,8 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
 
 def files_hash(spec: TaskSpec) -> int:
     """Return a hash, never 0, of the fields that say which files a task must have, and where."""
-    return short_hash((spec.checksum, spec.dir, spec.out, *map(spec.options.get, ("select-file", "index-out")))) + 1
+    selection = spec.group.listing.pages if spec.group else tuple(map(spec.options.get, ("select-file", "index-out")))
+    return short_hash((spec.checksum, spec.dir, spec.out, *selection)) + 1
 
 
 def add_files(
@@ -116,10 +118,13 @@ def add_files(
         return state.transition(task, "complete", at, result=result, copies=(), not_before=0, **NO_DATA)
     member = state.members.get(task.node or "")
     folder = reported.folder if reported else member.folder if member else task.node or ""
+    if task.listing:
+        task = keepers.with_downloader(replace(task, result=result), folder)
+        stored = next(replace(copy, state=CopyState.STORED) for copy in task.copies if copy.folder == folder)
+        task = _with_arrival(task, stored, at)
+        return state.transition(task, "deliver", at, not_before=0, **NO_DATA) or _end_delivery(state, task.id, at)
     named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
     copy = Copy(folder=folder, paths=reported.paths if reported else None, original=True, delivered=folder in named)
-    if task.spec.parent and folder not in named and (wanted := task.copy_in(folder)):
-        copy = replace(copy, job=wanted.job, replaces=wanted.replaces)  # so it stays with the rest of its group
     is_due = bool(task.spec.deliver_to) and named != [folder]
     seeding = Seeding.ACTIVE if will_seed(task, is_seeding) else Seeding.NONE
     name = "deliver" if is_due else "complete"
@@ -130,32 +135,21 @@ def add_files(
 
 def needs_download(task: Task, folders: Folders) -> bool:
     """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
-    is_stuck = task.state is TaskState.DELIVERING or (bool(task.spec.parent) and is_awaited(task, folders))
+    is_stuck = task.state is TaskState.DELIVERING or (task.listing is not None and is_awaited(task, folders))
     return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
 
 
-def without_files(state: ClusterState, task: Task) -> Task:
+def without_files(state: ClusterState, task: Task, at: int) -> Task:
     """Return the task without its files, ready to download them again. It keeps the moves and copies that a user has
     asked for, and loses its pin to a node that is gone."""
     can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
     spec = task.spec if can_run else replace(task.spec, node=None)
+    if task.listing:
+        return keepers.reopened(replace(task, spec=spec), folders_of(state.members), at)
     asked = (copy for copy in task.copies if copy.job is CopyJob.USER)
     jobs = tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
     task = replace(task, seeding=Seeding.NONE, uploaded=0, seeded_s=0)
     return replace(task, spec=spec, result=None, copies=jobs, delivery_due=False, source="", validator="")
-
-
-def outdated(state: ClusterState, task: Task, spec: TaskSpec) -> Task:
-    """Return the task ready to download another version of its file, for all folders that keep the old one."""
-    named = target_folders(task, folders_of(state.members))
-    jobs = tuple(
-        Copy(folder=one.folder, state=CopyState.WANTED, job=CopyJob.DELIVERY if one.folder in named else CopyJob.USER)
-        for one in task.copies
-        if not one.is_temporary
-    )
-    size = max(0, spec.listed.size or 0) if spec.listed else 0
-    task = replace(without_files(state, task), checkpoint=None, **NO_DATA)
-    return replace(task, spec=spec, copies=jobs, size=size, outdated_attempt=task.attempt)
 
 
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
@@ -193,6 +187,9 @@ def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
 
 
 def _without_job(copy: Copy) -> Copy:
+    if copy.state is CopyState.PARTIAL:
+        # Either it becomes whole, or its files go. A keeper that has only missed a sync must not lose them.
+        return copy if copy.job is CopyJob.DELIVERY and copy.arrived_at else keepers.dismissed(copy)
     return replace(copy, job=CopyJob.NONE, replaces="", error="")
 
 
@@ -213,16 +210,48 @@ def _with_all(task: Task, copies: Iterable[Copy], at: int) -> Task:
 
 
 def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> Outcome:
-    if task.state in INACTIVE or not command.job or command.folder == command.replaces:
+    # The good files of a group that has failed still go to its keepers.
+    has_ended = task.state is TaskState.CANCELED if task.listing else task.state in INACTIVE
+    if has_ended or not command.job or command.folder == command.replaces:
         return _OUTDATED
     if command.job is CopyJob.DELIVERY and command.folder not in target_folders(task, folders_of(state.members)):
         return _OUTDATED
-    copy = task.copy_in(command.folder) or Copy(folder=command.folder, state=CopyState.WANTED)
+    if task.listing:
+        task = keepers.with_heirs(task, folders_of(state.members))
+    copy = task.copy_in(command.folder) or _empty_copy(task, command.folder)
     if command.replaces and copy.replaces not in ("", command.replaces):
         return Refusal("conflict", message("file_error.moving", name=name_of(task)))
     job, replaces = max(copy.job, command.job), command.replaces or copy.replaces
-    state.put(_with(task, replace(copy, job=job, replaces=replaces, surplus=False), at))
+    task = _with(task, replace(copy, job=job, replaces=replaces, surplus=False), at)
+    if task.listing and (left := task.copy_in(command.replaces)) and left.job is CopyJob.USER:
+        task = _with(task, replace(left, job=CopyJob.DELIVERY), at)  # The earlier request must not undo this move.
+    state.put(as_delivering(state, task) if task.listing and command.job >= CopyJob.USER else task)
     return None
+
+
+def _empty_copy(task: Task, folder: str) -> Copy:
+    return Copy(folder=folder, state=CopyState.PARTIAL if task.listing else CopyState.WANTED)
+
+
+def as_delivering(state: ClusterState, group: Task) -> Task:
+    """Return a completed group as delivering if a keeper that takes files now has got a job."""
+    if group.state is TaskState.COMPLETED and is_awaited(group, folders_of(state.members)):
+        return replace(group, state=TaskState.DELIVERING, delivery_due=True)
+    return group
+
+
+def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
+    """Cancel the copies, moves and deliveries of a task that has been completed before. Return False if there are none."""
+    if task.state is TaskState.COMPLETED:
+        canceled = without_jobs(task, at)
+    elif task.listing and task.state is TaskState.DELIVERING:
+        copies = (_without_job(copy) if copy.job is CopyJob.USER else copy for copy in task.copies)
+        canceled = _after_delivery(state, _with_all(task, copies, at), at)
+    else:
+        return False
+    if canceled != task:
+        state.put(canceled)
+    return canceled != task
 
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:
@@ -235,32 +264,65 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     known = task.copy_in(command.folder)
     if command.expected != copy_hash(known) or command.manifest != (task.result.manifest if task.result else ""):
         return _OUTDATED
-    if task.result is None and command.state is not CopyState.WANTED:
+    before = known or _empty_copy(task, command.folder)
+    # Only a run of a group makes a copy partial, and only a result makes it anything else.
+    if command.state is not before.state and (task.result is None or command.state is CopyState.PARTIAL):
         return _OUTDATED
-    before = known or Copy(folder=command.folder, state=CopyState.WANTED)
-    is_refused = command.error.startswith(NAME_TAKEN) and task.state is TaskState.DELIVERING
-    if is_refused and target_folders(task, folders_of(state.members)) == [command.folder]:
-        return _fail_delivery(state, task, FILE_EXISTS, command.error, at, is_final=True)
+    if reason := _final_error(state, task, before, command.error):
+        return _fail_delivery(state, task, FILE_EXISTS, reason, at, is_final=True)
     copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
+    if task.listing and (known is None or (copy.job and copy.state is CopyState.WANTED)):
+        # Nobody knows which versions such a folder has, so it compares them with the result.
+        copy = replace(copy, state=CopyState.PARTIAL, job=copy.job or CopyJob.USER)
     if command.verified or command.state is CopyState.WANTED:
         copy = replace(copy, verify=False)
+    if command.verified and command.state is CopyState.PARTIAL:
+        copy = replace(copy, lost_files=command.lost_files[:MAX_LOST_FILES])
     # A user may take a repaired file away before its arrival is reported.
     if command.state is CopyState.DAMAGED and (before.state is not CopyState.DAMAGED or command.arrived):
         is_repeated = not set(command.lost_files).isdisjoint(before.lost_files)
         copy = replace(
             copy, lost_files=(*before.lost_files, *command.lost_files)[-MAX_LOST_FILES:], left_out=is_repeated
         )
+    if command.state is CopyState.DAMAGED and not (copy.job or copy.surplus) and _is_reaching_keepers(task):
+        copy = replace(copy, job=CopyJob.DELIVERY)
     if command.state is CopyState.STORED and command.damage:  # its bytes are in doubt, so no other task may reuse them
         task = replace(task, validator="")
     if command.arrived:
-        copy = replace(_without_job(copy), arrived_at=at, delivered=before.delivered or before.job is CopyJob.DELIVERY)
-        if replaced := task.copy_in(before.replaces):
-            task = _with(task, _surplus(replaced), at)
         is_news = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
         if is_news and (folder := folders_of(state.members).get(copy.folder)):
-            state.note(Kind.TASK_COPIED, folder.keeper(task).id, task=task)
-    state.put(_after_delivery(state, _with(task, copy, at), at))
+            state.note(Kind.TASK_COPIED, folder.node_for(task).id, task=task)
+    state.put(_after_delivery(state, (_with_arrival if command.arrived else _with)(task, copy, at), at))
     return None
+
+
+def _is_reaching_keepers(task: Task) -> bool:
+    """Return whether a group is being delivered after a run, and not only copied or moved. All keepers must then be whole."""
+    has_jobs = any(copy.job in (CopyJob.DELIVERY, CopyJob.RULE) for copy in task.copies)
+    return task.listing is not None and task.state is TaskState.DELIVERING and has_jobs
+
+
+def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str:
+    """Return why the task fails, if only the user can help a copy that its delivery depends on; else an empty string."""
+    folders = folders_of(state.members)
+    if task.state is not TaskState.DELIVERING or not error.startswith((NAME_TAKEN, TAKEN_AWAY)):
+        return ""
+    if task.listing is None:
+        return error if target_folders(task, folders) == [copy.folder] else ""
+    may_be_replaced = copy.job is CopyJob.RULE and task.spec.copies != ALL
+    # A copy or a move that can't arrive must not take the result away from the keepers that have it.
+    if may_be_replaced or copy.job is CopyJob.USER or copy.folder not in folders:
+        return ""
+    return message("group.on_node", node=folders[copy.folder].node_for(task).name, error=error)
+
+
+def _with_arrival(task: Task, copy: Copy, at: int) -> Task:
+    """Return the task with a copy whose job is done. If that was a move, the other copy becomes surplus."""
+    if replaced := task.copy_in(copy.replaces):
+        is_dismissed = task.listing and replaced.job is not CopyJob.USER
+        task = _with(task, keepers.dismissed(replaced) if is_dismissed else _surplus(replaced), at)
+    delivered = copy.delivered or copy.job is CopyJob.DELIVERY
+    return _with(task, replace(_without_job(copy), arrived_at=0 if copy.surplus else at, delivered=delivered), at)
 
 
 def _surplus(copy: Copy) -> Copy:
@@ -270,16 +332,23 @@ def _surplus(copy: Copy) -> Copy:
 
 def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     """Return the task as completed and its downloader's copy as surplus, if its delivery has just ended."""
-    if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders_of(state.members)):
+    folders = folders_of(state.members)
+    if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders):
         return task
-    copies = (
-        _surplus(copy) if (copy.is_temporary if task.spec.parent else copy.original and not copy.delivered) else copy
-        for copy in task.copies
-    )
+    copies = (_surplus(copy) if copy.original and not copy.delivered else copy for copy in task.copies)
     return replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
 
 
 def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, at: int) -> Outcome:
+    if not has_nothing_to_deliver(task, folders_of(state.members)):
+        return _end_delivery(state, task.id, at)
+    # A target that has had a single download once must not get it again. A group fetches only what is missing.
+    is_final = task.listing is None and any(copy.delivered for copy in task.copies)
+    return _fail_delivery(state, task, 0, "failure.undelivered", at, is_final=is_final)
+
+
+def _end_delivery(state: ClusterState, task_id: str, at: int) -> Outcome:
+    task = state.tasks[task_id]
     if (delivered := _after_delivery(state, task, at)) is not task:
         state.put(delivered)
     return None
@@ -288,33 +357,27 @@ def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, 
 def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> Outcome:
     if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
         return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
-    state.put(_with(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
+    if copy.state is not CopyState.PARTIAL:  # No other drop relies on a partial copy.
+        state.put(_with(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
     return None
-
-
-def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
-    group = state.tasks.get(task.spec.parent)
-    if group and group.state is TaskState.DELIVERING and task.state is TaskState.COMPLETED:
-        return _fail_delivery(state, task, 0, "failure.taken_away", at, is_final=True)
-    if not has_nothing_to_deliver(task, folders_of(state.members)):
-        return _OUTDATED
-    # A target that has had the files once must not get them again.
-    return _fail_delivery(state, task, 0, "failure.undelivered", at, is_final=any(one.delivered for one in task.copies))
 
 
 def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: int, *, is_final: bool) -> Outcome:
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)
-    running = replace(without_files(state, task), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
+    running = replace(without_files(state, task, at), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
     failure = Fail(task.id, task.attempt, FailureKind.NODE, code, reason, 0, permanent=is_final)
     return failure_commands.fail(state, running, failure, at)
 
 
 def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:
-    if task.result is None:
-        return Refusal("invalid_transition", message("file_error.none", name=name_of(task), state=task.state))
-    copies = (replace(copy, verify=copy.state not in (CopyState.WANTED, CopyState.DROPPING)) for copy in task.copies)
-    state.put(_with_all(task, copies, at))
+    has_stopped = task.state in (*INACTIVE, TaskState.PAUSED)
+    if task.result is None and not (task.listing and has_stopped):
+        key = "file_error.unfinished" if task.listing else "file_error.none"
+        return Refusal("invalid_transition", message(key, name=name_of(task), state=task.state))
+    # A group without a result has only partial copies, whose finished files can be checked.
+    skipped = (*INCOMPLETE, CopyState.DROPPING) if task.result else ()
+    state.put(_with_all(task, (replace(copy, verify=copy.state not in skipped) for copy in task.copies), at))
     return None
 
 
@@ -330,6 +393,13 @@ def _dismiss(state: ClusterState, task: Task, _command: Dismiss, at: int) -> Out
         state.drop(task)
     elif not task.hidden:
         state.put(replace(task, hidden=True))
+    return None
+
+
+def _expire(state: ClusterState, task: Task, _command: Expire, at: int) -> Outcome:
+    if not state.finished.may_expire(task, state.settings.keep_finished, folders_of(state.members), at):
+        return Refusal("conflict", message("refused.edited", id=task.id))
+    state.drop(task)
     return None
 
 
@@ -354,10 +424,10 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     ReportCopy: _report_copy,
     DropCopy: _drop_copy,
     FinishDelivery: _finish_delivery,
-    LoseFiles: _lose_files,
     Verify: _verify,
     Remove: _remove,
     Dismiss: _dismiss,
+    Expire: _expire,
     RecordShare: _record_share,
     UseOrigin: _use_origin,
     RevokeLinks: _revoke_links,

@@ -13,6 +13,9 @@ from ariacluster_node.state.delivery_rules import targets
 HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 """States of copies that have all files, as far as anybody knows."""
 
+INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
+"""States of copies that have never had all files of the task's result."""
+
 
 class Folder(NamedTuple):
     """The nodes that have one download folder, those that can work in it first."""
@@ -28,7 +31,7 @@ class Folder(NamedTuple):
     def takes_files(self) -> bool:
         return not any(_obstacles(self.members[0]))
 
-    def keeper(self, task: Task) -> Member:
+    def node_for(self, task: Task) -> Member:
         """Return the node that fetches, verifies and drops the task's copy here. Its downloader knows whether it seeds."""
         return min(self.members, key=lambda member: (_obstacles(member), member.id != task.node))
 
@@ -62,7 +65,7 @@ def occupied_folders(task: Task) -> list[str]:
     """Return the folders that may have an intact file of the task. One missing file of many is enough to damage a copy."""
     has_several = task.result is not None and task.result.file_count > 1
     states = (*HAS_FILES, CopyState.DAMAGED) if has_several else HAS_FILES
-    return [copy.folder for copy in task.copies if copy.state in states]
+    return [copy.folder for copy in task.copies if copy.state in (*states, CopyState.PARTIAL)]
 
 
 def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
@@ -71,10 +74,7 @@ def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
 
 
 def has_duties(task: Task, now: int) -> bool:
-    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link, or take a
-    file out of its group. `now` in ms."""
-    if task.spec.parent:
-        return True
+    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link. `now` in ms."""
     if not any(copy.state is not CopyState.WANTED for copy in task.copies):
         return False
     is_moving = task.delivery_due or any(copy.job or copy.surplus for copy in task.copies)
@@ -84,9 +84,12 @@ def has_duties(task: Task, now: int) -> bool:
 
 def readers_of(task: Task, folders: Folders) -> list[Member]:
     """Return the nodes that may have files of the task, those with the best copies first, or the one that downloads them."""
+    if task.listing and task.result is None:
+        members = (member for copy in task.copies if copy.folder in folders for member in folders[copy.folder].members)
+        return sorted(members, key=lambda member: member.id != task.node)
     if task.state is TaskState.DOWNLOADING:
         return [member for folder in folders.values() for member in folder.members if member.id == task.node]
-    copies = (copy for copy in task.copies if copy.state is not CopyState.WANTED and copy.folder in folders)
+    copies = (copy for copy in task.copies if copy.state not in INCOMPLETE and copy.folder in folders)
     return [member for copy in copies for member in folders[copy.folder].members]
 
 
@@ -96,25 +99,38 @@ def senders_of(task: Task, folders: Folders) -> list[Member]:
     return [one for one in readers_of(task, folders) if not (_is_lost(one) or one.vote_released or one.folder in away)]
 
 
+def named_folders(deliver_to: str | None, folders: Folders) -> list[str]:
+    """Return the folders that a value of `deliver_to` names."""
+    return [name for name, folder in folders.items() if targets(deliver_to, folder.members)]
+
+
 def target_folders(task: Task, folders: Folders) -> list[str]:
-    """Return the folders that `deliver_to` names."""
-    return [name for name, folder in folders.items() if targets(task.spec.deliver_to, folder.members)]
+    """Return the folders that the task's `deliver_to` names."""
+    return named_folders(task.spec.deliver_to, folders)
 
 
-def required_folders(task: Task, folders: Folders) -> list[str]:
-    """Return the targets of `deliver_to` that take files now; all of them if none does."""
-    named = target_folders(task, folders)
-    return [folder for folder in named if folders[folder].takes_files] or named
+def keeping_folders(group: Task, folders: Folders) -> list[str]:
+    """Return the keepers of a group, see `keepers`. If all have left the cluster, its other copies take their place."""
+    copies = [copy for copy in group.copies if copy.folder in folders]
+    return [copy.folder for copy in copies if not copy.surplus] or [copy.folder for copy in copies]
 
 
 def is_awaited(task: Task, folders: Folders) -> bool:
-    """Return whether a target that takes files now waits for those of the task."""
-    waiting = {copy.folder for copy in task.copies if copy.job}
-    return any(folder in waiting and folders[folder].takes_files for folder in target_folders(task, folders))
+    """Return whether a folder that takes files now waits for those of the task."""
+    return any(is_awaited_in(copy, folders) for copy in task.copies)
+
+
+def is_awaited_in(copy: Copy, folders: Folders) -> bool:
+    """Return whether the copy has a job, and its folder takes files now."""
+    return bool(copy.job) and copy.folder in folders and folders[copy.folder].takes_files
 
 
 def is_delivered(task: Task, folders: Folders) -> bool:
-    """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now."""
+    """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now.
+    The targets of a group are its keepers."""
+    if task.listing:
+        stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
+        return not stored.isdisjoint(keeping_folders(task, folders)) and not is_awaited(task, folders)
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
     return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
 
@@ -123,7 +139,9 @@ def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
     """Return whether the copy in `folder` may be deleted if those in `kept` are intact."""
     stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - {folder}
     copy, count = task.copy_in(folder), task.spec.copies or 1
-    if copy is None or not copy.surplus or any(other.job is CopyJob.DELIVERY for other in task.copies):
+    # A keeper of a group may be asleep for weeks, and catches up from the others.
+    is_due = task.delivery_due if task.listing else any(other.job is CopyJob.DELIVERY for other in task.copies)
+    if copy is None or not copy.surplus or is_due:
         return False
     return isinstance(count, int) and stored >= set(kept) and len(set(kept)) >= max(1, count)
 

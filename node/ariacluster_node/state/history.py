@@ -1,8 +1,7 @@
 """The newest events of the cluster in log order, the same on every node. Written only by `state_machine.apply`.
 
 An entry is data; `events.history_query` makes the sentence. If one proposal causes many events of the same kind, one
-entry counts them all, so that ten thousand submits do not displace everything else. For the same reason, a group has
-entries in place of its files. So it also causes only one notification.
+entry counts them all, so that ten thousand submits do not displace everything else.
 """
 
 import struct
@@ -24,9 +23,6 @@ MAX_SINGLE_ENTRIES = 3
 MAX_NAME_CHARS = 120
 MAX_DETAIL_CHARS = 600
 """Longer names and details are cut."""
-
-KINDS_OF_FILES = frozenset({Kind.TASK_ERROR, Kind.FILES_KEPT})
-"""The only events that the files of a group have, because nothing else would show them."""
 
 _SEQ = struct.Struct("<I")
 
@@ -115,8 +111,7 @@ class History:
         """Add the events of one proposal and return the new entries. `node_name_of` maps a node id to its name."""
         groups: dict[tuple[Kind, str], list[Note]] = {}
         for note in notes:
-            if not (note.task and note.task.spec.parent) or note.kind in KINDS_OF_FILES:
-                groups.setdefault((note.kind, note.node), []).append(note)
+            groups.setdefault((note.kind, note.node), []).append(note)
         chosen: list[tuple[Note, list[Note]]] = []
         for group in groups.values():
             chosen += [(group[0], group)] if len(group) > MAX_SINGLE_ENTRIES else [(note, [note]) for note in group]

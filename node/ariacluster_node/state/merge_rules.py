@@ -36,7 +36,7 @@ _STATE_ORDER = (
 def resolve_conflict(one: Task, other: Task) -> Task:
     """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
 
-    The newer version of a replaced file wins, then a completed task, and then one that has its files. Otherwise the
+    The group that was synced later wins, then a completed task, and then one that has its files. Otherwise the
     later attempt wins, and within one attempt the later state.
     """
     return max(one, other, key=_precedence)
@@ -75,7 +75,8 @@ def _precedence(task: Task) -> tuple[object, ...]:
     done = task.state is TaskState.COMPLETED, task.result is not None
     # The encoded task breaks a tie, so that every node keeps the same one.
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
-    return task.outdated_attempt, done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
+    synced = task.listing.listed_at if task.listing else 0, task.outdated_attempt
+    return synced, done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
 
 
 REMOVALS_PER_COMMAND = 500

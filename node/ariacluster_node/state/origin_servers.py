@@ -100,11 +100,12 @@ def origins_of(spec: TaskSpec) -> tuple[str, ...]:
 
 @lru_cache(maxsize=8192)  # needed for every change of a task
 def _origins_of(urls: tuple[str, ...]) -> tuple[str, ...]:
-    found = [origin for url in urls if (origin := _origin_of(url))]
+    found = [origin for url in urls if (origin := origin_of(url))]
     return tuple(found if len(found) < 2 else sorted(set(found)))
 
 
-def _origin_of(url: str) -> str:
+def origin_of(url: str) -> str:
+    """Return `host:port` of a link; empty if it has none."""
     if plain := _PLAIN.match(url):
         return f"{plain[2]}:{PORTS[plain[1]]}"
     parts = split(url)

@@ -79,6 +79,8 @@ class Requirements(NamedTuple):
     room: int = 0
     home: str | None = None
     counts_tries: bool = False
+    keepers: tuple[str, ...] = ()
+    """The folders that keep a group. They need no room, because they may have most of its files already."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -95,6 +97,7 @@ def requirements_of(task: Task) -> Requirements:
         room,
         task.data_node if room else None,
         counts_tries(task),
+        tuple(sorted(copy.folder for copy in task.copies if not copy.surplus)) if task.listing else (),
     )
 
 

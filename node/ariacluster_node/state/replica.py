@@ -30,7 +30,6 @@ from ariacluster_node.state.commands import (
     Command,
     CopyCommand,
     Dismiss,
-    GroupCommand,
     Outcome,
     Proposal,
     Refusal,
@@ -89,7 +88,7 @@ MAX_IN_FLIGHT = 8
 """Concurrent proposals of one bulk request. More would delay other requests."""
 
 
-_ABOUT_TASKS = TaskCommand | CopyCommand | GroupCommand | UseOrigin | Dismiss
+_ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
 
 
 class Fallback(Protocol):

@@ -1,7 +1,7 @@
 """Apply proposals to the replicated state, with the same result on every node.
 
 `apply` never raises on an invalid command and never reads a clock: it returns refusals. The handlers are in
-`task_commands`, `file_commands`, `group_commands` and `cluster_commands`, the data in `cluster_state`, the
+`task_commands`, `file_commands` and `cluster_commands`, the data in `cluster_state`, the
 events in `task_events`.
 
 A command takes effect completely or not at all. If it raises an exception, which is a bug, it is undone and refused;
@@ -13,8 +13,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.task import LATEST_MS
-from ariacluster.messages import message
-from ariacluster_node.state import cluster_commands, failure_commands, file_commands, group_commands, task_commands
+from ariacluster_node.state import cluster_commands, failure_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
 from ariacluster_node.state.commands import AttemptCommand, Command, ImportTask, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.history import Entry
@@ -63,8 +62,6 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     outcomes = tuple(
         _execute(state, command, at, faults) if is_allowed else UNAUTHORIZED for command in proposal.commands
     )
-    if state.groups:
-        _update_groups(state, proposal, at, faults)
     state.recent_proposals[proposal.id] = outcomes
     drop_oldest(state.recent_proposals, MAX_REMEMBERED_PROPOSALS)
     state.forget_old_removals()
@@ -101,22 +98,7 @@ def _dispatch(state: ClusterState, command: Any, at: int) -> Outcome:
     task = state.current(command.task, command.attempt) if is_fenced else state.find(command.task)
     if isinstance(task, Refusal):
         return task
-    if handler := (group_commands.HANDLERS if task.is_group else TASK_HANDLERS).get(type(command)):
-        return handler(state, task, command, at)
-    return Refusal("invalid_transition", message("group.is_group" if task.is_group else "group.no_group", id=task.id))
-
-
-def _update_groups(state: ClusterState, proposal: Proposal, at: int, faults: list[Exception]) -> None:
-    # The events of a merged cluster's groups have happened there.
-    is_merge = any(isinstance(command, ImportTask) and command.replaces is None for command in proposal.commands)
-    before = state.mark()
-    try:
-        group_commands.update_groups(state, at, with_events=not is_merge)
-    except MemoryError:
-        raise
-    except Exception as error:
-        state.undo(before)
-        faults.append(error)
+    return TASK_HANDLERS[type(command)](state, task, command, at)
 
 
 def _append_history(state: ClusterState, at: int, requested_by: str, faults: list[Exception]) -> tuple[Entry, ...]:

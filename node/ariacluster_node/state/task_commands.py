@@ -18,6 +18,7 @@ from ariacluster.domain.task import (
     FINAL,
     MAX_BITFIELD_BYTES,
     NO_DATA,
+    CopyState,
     Document,
     Seeding,
     Task,
@@ -27,7 +28,7 @@ from ariacluster.domain.task import (
     spec_size,
 )
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands, file_commands, group_commands
+from ariacluster_node.state import failure_commands, file_commands, keepers
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -45,7 +46,6 @@ from ariacluster_node.state.commands import (
     Refusal,
     Release,
     Relink,
-    ReplaceFile,
     Resume,
     Retry,
     SetCheckpoint,
@@ -54,13 +54,14 @@ from ariacluster_node.state.commands import (
     Start,
     StopSeeding,
     Submit,
+    Sync,
     UseSpare,
     Withdraw,
 )
 from ariacluster_node.state.delivery_rules import with_defaults
-from ariacluster_node.state.duplicates import identities
+from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
-from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.file_locations import Folders, folders_of, named_folders, target_folders
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 
@@ -82,10 +83,9 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         spec = with_defaults(command.spec, state) if command.resolve_delivery else command.spec
     except InvalidInput as error:
         return Refusal(error.code, error.message, field=error.field or "")
-    if refusal := group_commands.refuse_submit(state, command):
+    if spec.group and (refusal := keepers.refuse_taken_folder(state, spec)):
         return refusal
-    described = spec.document or spec.listed
-    size = max(0, described.size or 0) if described else 0
+    size = max(0, spec.document.size) if spec.document else 0
     source = file_commands.source_for(state, spec) if command.reject_duplicate else ""
     if isinstance(source, Refusal):
         return source
@@ -94,21 +94,23 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     # After a submit from a clock far in the future, the time must go back: else tasks would never age again.
     if not 0 <= state.latest_submit_at - at <= AGE_MS:
         state.latest_submit_at = at
-    state.put(
-        Task(
-            id=command.task,
-            spec=spec,
-            seq=state.next_seq,
-            state=TaskState.PAUSED if command.paused else TaskState.PENDING,
-            queue_position=queue_position(state.latest_submit_at, spec.priority),
-            size=size,
-            source=source,
-            not_before=0 if command.paused else _not_before(spec.not_before, at),
-            request_hash=command.request_hash,
-            created_at=at,
-            updated_at=at,
-        )
+    task = Task(
+        id=command.task,
+        spec=spec,
+        seq=state.next_seq,
+        state=TaskState.PAUSED if command.paused else TaskState.PENDING,
+        queue_position=queue_position(state.latest_submit_at, spec.priority),
+        size=size,
+        source=source,
+        not_before=0 if command.paused else _not_before(spec.not_before, at),
+        request_hash=command.request_hash,
+        created_at=at,
+        updated_at=at,
     )
+    if task.listing:
+        folders = folders_of(state.members)
+        task = keepers.reopened(keepers.with_keepers(task, target_folders(task, folders)), folders, at)
+    state.put(task)
     state.next_seq += 1
     return None
 
@@ -150,7 +152,7 @@ def _linked_document_for(task: Task, new: TaskSpec) -> Document | None:
 
 def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
     if refusal := _refuse_assignment(state, command, task) or state.transition(
-        task, "assign", at, **_placed(task, command)
+        task, "assign", at, **_placed(state, task, command)
     ):
         return refusal
     failure_commands.send_probe(state, task, command.node, at)
@@ -166,7 +168,7 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
         return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
     if task.state is TaskState.PENDING and state.downloads_left() <= 0:
         return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
-    return state.transition(task, "move", at, **_placed(task, command))
+    return state.transition(task, "move", at, **_placed(state, task, command))
 
 
 def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
@@ -180,7 +182,9 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
     return None
 
 
-def _placed(task: Task, command: Assign | Move) -> dict[str, Any]:
+def _placed(state: ClusterState, task: Task, command: Assign | Move) -> dict[str, Any]:
+    if task.listing:
+        task = keepers.with_downloader(task, state.members[command.node].folder)
     with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
     data_node = task.data_node if command.transfer else None
     if data_node is None and command.node in with_data:
@@ -190,6 +194,7 @@ def _placed(task: Task, command: Assign | Move) -> dict[str, Any]:
         "node": command.node,
         "data_node": data_node,
         "spare_nodes": tuple(node for node in with_data if node not in (command.node, data_node)),
+        "copies": task.copies,
         "connections": command.connections,
         "reason": command.reason,
         "not_before": 0,
@@ -214,7 +219,8 @@ def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
 
 def _set_checkpoint(state: ClusterState, task: Task, command: SetCheckpoint, _at: int) -> Outcome:
     checkpoint = command.checkpoint
-    is_valid = checkpoint.completed > 0 and len(checkpoint.pieces) <= MAX_BITFIELD_BYTES
+    has_progress = checkpoint.completed > 0 or checkpoint.completed_files > 0 or checkpoint.failed_files > 0
+    is_valid = has_progress and len(checkpoint.pieces) <= MAX_BITFIELD_BYTES
     if is_valid and command.node == task.progress_node and checkpoint != task.checkpoint:
         state.put(msgspec.structs.replace(task, checkpoint=checkpoint, size=task.size or max(0, command.size)))
     return None
@@ -313,9 +319,11 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         return state.transition(
             task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
         )
+    if task.listing and _lacks_files(task, folders_of(state.members)):
+        return _run_again(state, task, at)
     if task.state in DOWNLOADED and file_commands.needs_download(task, folders_of(state.members)):
         return state.transition(
-            file_commands.without_files(state, task), "redownload", at, **_reset_attempts(task, task.spec)
+            file_commands.without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec)
         )
     if task.result is not None:
         return file_commands.retry_copies(state, task, at)
@@ -330,7 +338,7 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
 
 
 def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
-    if command.expected_hash not in (0, spec_hash(task.spec)):
+    if command.expected_hash not in (0, spec_hash(task.spec)) or task.listing:
         return Refusal("conflict", message("refused.edited", id=command.task))
     spec = msgspec.structs.replace(credential_detection.with_links(task.spec, command.urls), document=None)
     if command.headers is not None:
@@ -348,28 +356,59 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
     )
 
 
-def _replace_file(state: ClusterState, task: Task, command: ReplaceFile, at: int) -> Outcome:
-    old, new = task.spec, command.spec
-    is_same_file = old.parent and (new.parent, new.path, new.group) == (old.parent, old.path, None)
-    if spec_hash(old) != command.expected_hash or not is_same_file:
-        return Refusal("conflict", message("refused.edited", id=command.task))
-    fields = _reset_attempts(task, new) | {"not_before": _not_before(new.not_before, at)}
-    state.transition(file_commands.outdated(state, task, new), "replace", at, **fields)
-    return _pause(state, state.tasks[task.id], Pause(task.id), at) if command.paused else None
+def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
+    old, new = task.spec, msgspec.structs.replace(command.spec, deliver_to=task.spec.deliver_to)
+    if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
+        return Refusal("conflict", "group.changed")
+    is_paused = command.paused or task.state is TaskState.PAUSED
+    position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
+    folders = folders_of(state.members)
+    task = keepers.with_heirs(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
+    _run_again(state, keepers.with_keepers(task, named_folders(command.deliver_to, folders)), at)
+    return _pause(state, state.tasks[task.id], Pause(task.id), at) if is_paused else None
+
+
+def _is_same_group(old: TaskSpec, new: TaskSpec) -> bool:
+    """Return whether both are groups with the same source and folder. Their logins may differ."""
+    has_same_source = list(map(normalize_url, old.urls)) == list(map(normalize_url, new.urls))
+    return bool(old.group and new.group) and has_same_source and old.path == new.path
+
+
+def _lacks_files(group: Task, folders: Folders) -> bool:
+    """Return whether a retry must run the group again."""
+    if group.state is not TaskState.COMPLETED:
+        return group.state in FINAL or group.state is TaskState.DELIVERING
+    return any(copy.state is CopyState.DAMAGED and not copy.surplus and copy.folder in folders for copy in group.copies)
+
+
+def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
+    fields = _reset_attempts(group, group.spec) | {"not_before": _not_before(group.spec.not_before, at)}
+    reopened = file_commands.without_files(state, group, at)
+    return state.transition(reopened, "sync", at, **fields) or _forget_outages(state, group)
 
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
-    if (task.state in FINAL or task.result) and not _may_edit_finished(task, new):
+    has_ended = task.state in FINAL or task.result is not None
+    # A group can change in any state, because a retry or a sync may run it again.
+    if has_ended and not (task.listing or _may_edit_finished(task, new)):
         return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
     if old == new:
         return None
-    has_same_links = identities(old) == identities(new) if old.listed else old.urls == new.urls
-    if spec_hash(old) != command.expected_hash or not has_same_links:
+    has_same_links = _is_same_group(old, new) if old.group else old.urls == new.urls
+    if (
+        spec_hash(old) != command.expected_hash
+        or not has_same_links
+        or task.listing != (new.group and new.group.listing)
+    ):
         return Refusal("conflict", message("refused.edited", id=command.task))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
-    if task.state in DOWNLOADED or task.result:
+    if task.listing and new.deliver_to != old.deliver_to:
+        folders = folders_of(state.members)
+        task = keepers.with_targets(keepers.with_heirs(task, folders), named_folders(new.deliver_to, folders))
+        task = file_commands.as_delivering(state, task)
+    if task.result and not task.listing:
         return file_commands.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
         "spec": new,
@@ -391,13 +430,10 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
 
 
 def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
-    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter. A file
-    of a group follows its group in any state, because a retry or sync may download it again."""
+    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter."""
     old = task.spec
     # A new proxy could read the passkeys in its torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
-    if old.parent and new.deliver_to:
-        return is_safe and file_commands.files_hash(old) == file_commands.files_hash(new)
     if task.state not in DOWNLOADED:
         return False
     if task.seeding:
@@ -446,8 +482,7 @@ def _reset_attempts(task: Task, new: TaskSpec) -> dict[str, Any]:
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
-    if task.state is TaskState.COMPLETED and (without_jobs := file_commands.without_jobs(task, at)) != task:
-        state.put(without_jobs)
+    if file_commands.cancel_copies(state, task, at):
         return None
     return state.transition(task, "cancel", at, seeding=Seeding.NONE, reason="", not_before=0, **NO_DATA)
 
@@ -475,7 +510,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Resume: _resume,
     Retry: _retry,
     Relink: _relink,
-    ReplaceFile: _replace_file,
+    Sync: _sync,
     Edit: _edit,
     SetQueuePosition: _set_queue_position,
     Cancel: _cancel,

@@ -11,18 +11,19 @@ from ariacluster_node.state.commands import (
     Command,
     Edit,
     Fail,
+    FinishDelivery,
     ImportTask,
-    LoseFiles,
     Move,
     Pause,
     RecordDocument,
     Release,
     Relink,
-    ReplaceFile,
+    ReportCopy,
     Resume,
     Retry,
     Start,
     Submit,
+    Sync,
     UseOrigin,
     UseSpare,
     Withdraw,
@@ -37,7 +38,7 @@ KIND_BY_COMMAND: dict[type, Kind] = {
     Pause: Kind.TASK_PAUSED,
     Resume: Kind.TASK_RESUMED,
     Retry: Kind.TASK_RETRIED,
-    ReplaceFile: Kind.TASK_RETRIED,
+    Sync: Kind.TASK_RETRIED,
     Relink: Kind.TASK_RELINKED,
     Edit: Kind.TASK_EDITED,
     Cancel: Kind.TASK_CANCELED,
@@ -93,9 +94,13 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
             return Kind.TASK_STARTED
         case RecordDocument() if after is not None and after.state is TaskState.PAUSED:
             return Kind.TASK_PAUSED
-        case Fail() | LoseFiles() | Release() if after is not None and after.state is TaskState.FAILED:
+        case Fail() | FinishDelivery() | Release() if after is not None and after.state is TaskState.FAILED:
             return Kind.TASK_FAILED
-        case Fail() | LoseFiles():
+        case ReportCopy() if before and after and after.state is TaskState.FAILED is not before.state:
+            return Kind.TASK_FAILED
+        case Fail():
+            return Kind.TASK_ATTEMPT_FAILED
+        case FinishDelivery() if after is not None and after.result is None:
             return Kind.TASK_ATTEMPT_FAILED
         case Release(only_if_idle=True):
             return Kind.TASK_RELEASED
@@ -122,7 +127,7 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         return Note(kind, task)
     if kind is Kind.TASK_COMPLETED and task.copies and not task.copies[0].original:
         folder = folders_of(members).get(task.copies[0].folder)
-        return Note(kind, task, node=folder.keeper(task).id if folder else "", detail=task.spec.deliver_to or "")
+        return Note(kind, task, node=folder.node_for(task).id if folder else "", detail=task.spec.deliver_to or "")
     return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")
 
 

@@ -298,5 +298,9 @@ def as_unavailable(error_code: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        where = f" ({error.filename})" if error.filename else ""
-        raise Unavailable(error_code, error=f"{error.strerror or error}{where}") from error
+        raise unavailable(error_code, error) from error
+
+
+def unavailable(error_code: str, error: OSError) -> Unavailable:
+    where = f" ({error.filename})" if error.filename else ""
+    return Unavailable(error_code, error=f"{error.strerror or error}{where}")

@@ -15,8 +15,16 @@ import structlog
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
-from ariacluster_node.storage.interface import BLOCK_BYTES, Listing, PublishRequest, Receipt, StagedFile, StagingFolder
-from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    Listing,
+    ManifestFile,
+    PublishRequest,
+    Receipt,
+    StagedFile,
+    StagingFolder,
+)
+from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.partial_downloads import finished_files
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, is_unchanged, real_folder, remove, sync_path, write_durably
@@ -148,13 +156,6 @@ class FinishedDownloads:
     def names_of(self, request: PublishRequest) -> list[str]:
         """Return the paths that the files are to get below their `dir`."""
         return _names_of(request, self._files_of(request))
-
-    def compare(self, request: PublishRequest) -> None:
-        """Compare the download with the file that has its name, so that its batch doesn't have to wait for that."""
-        staged = self._folder.of_task(request.task_id) / DATA / self._files_of(request)[0].path
-        self._publisher.find_identical(
-            request.task_id, request.attempt, staged, os.path.join(request.dir, request.name)
-        )
 
     async def copy_to_disk(self, request: PublishRequest) -> None:
         """Copy the files to the disk of their `dir`, if that is another one or can't link a seed. Raises `Unavailable`."""

@@ -7,13 +7,14 @@ from typing import Annotated, NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
 
 BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
 """Each block of a file has its own SHA-256."""
 
-MAX_BATCH_FILES, MAX_BATCH_BYTES = 200, 4 * BLOCK_BYTES
+MAX_BATCH_FILES, MAX_BATCH_BYTES = 1_000, 4 * BLOCK_BYTES
 """Limits of a batch of small files, which is kept in memory."""
 
 
@@ -68,10 +69,11 @@ class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a transfer, numbered from 1. Unless it `is_complete`, they are still being downloaded."""
+    """The files of a transfer, numbered from `first`. Unless it `is_complete`, they are still being downloaded."""
 
     files: tuple[ListedFile, ...]
     is_complete: bool = True
+    first: int = 1
 
     @property
     def length(self) -> int:
@@ -79,26 +81,104 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
         return sum(file.length for file in self.files)
 
 
-class BatchRequest(msgspec.Struct, frozen=True):
-    """Asks `folder` for the `SmallFile` of each of these manifests."""
+class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """A finished file. `name`: its own path below the task's `dir`. `size` in bytes, `modified` in ns since the epoch.
+    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing. `checksum`: the user's, as
+    `TYPE=DIGEST`; it stands in for them until then.
 
-    folder: str
-    manifests: Annotated[list[str], msgspec.Meta(max_length=MAX_BATCH_FILES)]
-    with_data: bool = False
-
-
-class SmallFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file of at most one block that has just been found intact. Fields as in `ManifestFile`."""
+    The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
+    claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
+    changed. `is_doubted`: its fingerprint changed before it was hashed, so the digests may be those of an edited file.
+    `is_borrowed`: it was there already, so it is never deleted. If it is another manifest's, both have the same claim.
+    """
 
     name: str
-    modified: Annotated[int, msgspec.Meta(le=2**63 - 1)]
-    digest: bytes
-    fingerprint: str
-    data: bytes = b""
+    size: int
+    modified: int
+    digests: bytes = b""
+    checksum: str = ""
+    path: str = ""
+    claim: int = 0
+    fingerprint: str = ""
+    mismatch: str = ""
+    is_doubted: bool = False
+    is_borrowed: bool = False
+    changed_at: int = 0
+    """In a group: that of the `Entry` for which it was downloaded."""
+    attempt: int = 0
+    """In a group: the attempt that has downloaded it."""
+    validator: str = ""
+    """In a group: the ETag or Last-Modified of its response."""
+    error: str = ""
+    """In a group: why the last try to get it has failed. Without a `path`, the folder has never had the file."""
+    is_displaced: bool = False
+    """In a folder that a group only passes through: the path has a number, because another file has the name."""
+    replaces: str = ""
+    """In a group, while it is being published: the fingerprint of the file that it overwrites."""
 
-    def is_copy_of(self, other: "SmallFile") -> bool:
-        """Return False for the very same file, too: a mount may show it in two folders."""
-        return self.digest == other.digest and self.fingerprint != other.fingerprint
+    @property
+    def is_hashed(self) -> bool:
+        return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
+
+    def precedes(self, other: "ManifestFile") -> bool:
+        """Return whether this is an earlier download for the same entry of a group. If its bytes differ, the server has changed
+        the file in between. Nobody has asked to replace it, so a keeper's earlier download is the one that counts."""
+        is_same_entry = (self.name, self.changed_at) == (other.name, other.changed_at)
+        return bool(self.path and other.path) and is_same_entry and self.attempt < other.attempt
+
+
+class NewFile(NamedTuple):
+    """A file of a group that is ready to be published."""
+
+    row: ManifestFile
+    """Without the fields that describe it in a folder."""
+    content: bytes | Path
+    """At most one block, or a synced file on the disk of its destination."""
+
+
+class FileRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file of a group in one download folder."""
+
+    file: ManifestFile
+    fault: str = ""
+    """Why the file is not intact; empty if it is."""
+
+    def has(self, entry: Entry) -> bool:
+        """Return whether this version of the file was published here. It may have a `fault` by now."""
+        is_same_name = self.file.name.partition("/")[2] == entry.path
+        return bool(self.file.path) and is_same_name and self.file.changed_at == entry.changed_at
+
+
+class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Asks for `Rows` of the group `task`."""
+
+    task: str
+    first: Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)] = 1
+    count: Annotated[int, msgspec.Meta(ge=0, le=PAGE_ENTRIES)] = PAGE_ENTRIES
+    after: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None = None
+    """Instead of the numbers from `first` on, return up to `count` rows that have changed after this `Rows.cursor`."""
+    proof_in: str = ""
+    """The id of the folder that must answer, after it has hashed and checked the files."""
+
+
+class Rows(msgspec.Struct, frozen=True):
+    """Rows of a group's manifest."""
+
+    rows: dict[Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)], FileRow]
+    last: Annotated[int, msgspec.Meta(ge=0, le=MAX_ENTRIES)] = 0
+    """The highest number in the manifest."""
+    cursor: int = 0
+    running: dict[int, ListedFile] = {}
+    """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
+
+
+class BatchRequest(msgspec.Struct, frozen=True):
+    """Asks for the bytes of those of these files of a group that are intact and have at most one block."""
+
+    task: str
+    numbers: Annotated[
+        list[Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)]], msgspec.Meta(max_length=MAX_BATCH_FILES)
+    ]
 
 
 class Source(Protocol):
@@ -186,6 +266,13 @@ class DownloadStorage(Protocol):
     async def partial_source(self, task_id: str) -> Source | None:
         """Return the files of a partial download with aria2's control files, None if nothing can be resumed. Nothing may write
         to them meanwhile."""
+
+    async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:
+        """Like `open`, for the folder in which aria2 downloads one file of a group. It is below the task's, which is open."""
+
+    async def finish_file(self, task_id: str, name: str, path: str | None) -> Path | None:
+        """Sync the complete download `path` in the folder of `open_file`, and keep it for later attempts. Return where it is
+        now. Without `path`, return the one that an earlier attempt has kept, if any."""
 
     async def completed_bytes(self, task_id: str) -> int:
         """Return how many bytes of a partial download can be resumed. Nothing may write to it meanwhile."""

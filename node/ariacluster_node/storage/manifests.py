@@ -3,6 +3,8 @@
 They are kept in the folder, so that every node that has it knows its files. Each node appends to a journal of its own, one
 manifest per line, because locks don't work on every network share. The latest line about a manifest counts. Each node reads
 all journals into an SQLite index in its data folder, which it can rebuild at any time.
+
+The manifest of a group is written in parts: a line has only the rows that have changed, and the latest line about a row counts.
 """
 
 import errno
@@ -10,8 +12,9 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain, count
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,10 +22,11 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, numbers_of_page
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
 from ariacluster_node.storage.download_folder import DownloadFolder
-from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
+from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import sync_path
 
 log = structlog.get_logger()
@@ -40,45 +44,29 @@ _RETIRED = "-retired"
 MAX_RETIRED_BYTES = 8 << 20
 """A node keeps this much of the latest ones: about 20,000 small downloads, or the digests of 800 GB."""
 
+MAX_RETIRED_FILES = 20_000
+"""Of one manifest. More would not be kept."""
+
+ROWS_PER_LINE = 1_000
+"""Of a group, when the journal is rewritten."""
+
+_ROWS_PER_STATEMENT = 1_000
+"""SQLite allows 32,766 values in a statement."""
+
+ALL_NUMBERS = range(1, 1 << 62)
+
 _SCHEMA = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS journals (name TEXT PRIMARY KEY, offset INTEGER);
 CREATE TABLE IF NOT EXISTS manifests (
-  id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, is_hashed INTEGER, data BLOB);
+  id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, whole_stamp INTEGER, data BLOB);
 CREATE INDEX IF NOT EXISTS by_task ON manifests (task);
-CREATE INDEX IF NOT EXISTS unhashed ON manifests (writer) WHERE NOT is_hashed;
-CREATE TABLE IF NOT EXISTS files (id TEXT, number INTEGER, path TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
+CREATE TABLE IF NOT EXISTS files (
+  id TEXT, number INTEGER, stamp INTEGER, path TEXT, claim INTEGER, unhashed_by TEXT, data BLOB, PRIMARY KEY (id, number));
+CREATE INDEX IF NOT EXISTS unhashed ON files (id) WHERE unhashed_by != '';
 CREATE INDEX IF NOT EXISTS by_path ON files (path);
 """
-
-
-class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A finished file. `name`: its own path below the task's `dir`. `size` in bytes, `modified` in ns since the epoch.
-    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing. `checksum`: the user's, as
-    `TYPE=DIGEST`; it stands in for them until then.
-
-    The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
-    claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
-    changed. `is_doubted`: its fingerprint changed before it was hashed, so the digests may be those of an edited file.
-    `is_borrowed`: it was there already, so it is never deleted. If it is another manifest's, both have the same claim.
-    """
-
-    name: str
-    size: int
-    modified: int
-    digests: bytes = b""
-    checksum: str = ""
-    path: str = ""
-    claim: int = 0
-    fingerprint: str = ""
-    mismatch: str = ""
-    is_doubted: bool = False
-    is_borrowed: bool = False
-
-    @property
-    def is_hashed(self) -> bool:
-        return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
 
 
 class Move(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -114,6 +102,17 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     ignores_case: bool = False
     former_id: str = ""
     naming: Naming = Naming()
+    numbers: tuple[int, ...] = ()
+    """Makes it a part of a group's manifest, which has only the files with these numbers."""
+
+    @property
+    def has_parts(self) -> bool:
+        """Whether it is a group's. That has the id of its task, and may have gaps in its numbers."""
+        return self.id == self.task
+
+    @property
+    def numbered_files(self) -> Iterator[tuple[int, ManifestFile]]:
+        return zip(self.numbers or count(1), self.files, strict=False)
 
 
 class Owner(NamedTuple):
@@ -122,6 +121,10 @@ class Owner(NamedTuple):
     head: Manifest
     number: int
     file: ManifestFile
+
+    def is_version_of(self, group: Manifest, name: str) -> bool:
+        """Return whether it is a version of the group's file with this name, also if its row was removed or set aside."""
+        return group.has_parts and self.head.id.startswith(group.id) and self.file.name in ("", name)
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -175,6 +178,7 @@ class Manifests:
             return self._stamp
 
     def get(self, manifest_id: str) -> Manifest | None:
+        """Return a manifest; that of a group without its files."""
         with self.current():
             is_known = self._query("SELECT 1 FROM manifests WHERE id = ? AND task != ''", manifest_id)
             return self._load(manifest_id) if is_known else None
@@ -192,19 +196,40 @@ class Manifests:
 
     def unhashed(self) -> list[tuple[str, str]]:
         """The same for those that this node has written last, and that lack digests."""
-        return self._query("SELECT task, id FROM manifests WHERE NOT is_hashed AND writer = ?", self._node)
-
-    def files_of(self, manifest_id: str, number: int | None = None) -> dict[int, ManifestFile]:
-        """Return all files by number, or only one. Those whose path has a later claim have none."""
-        rows = self._query(
-            "SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim) "
-            "FROM files f WHERE id = ? AND number BETWEEN ? AND ? ORDER BY number",
-            manifest_id,
-            *((1, 1 << 62) if number is None else (number, number)),
+        return self._query(
+            "SELECT task, id FROM manifests WHERE id IN (SELECT id FROM files WHERE unhashed_by != '' AND unhashed_by = ?)",
+            self._node,
         )
-        return {
-            n: replace(_decode_file(data), claim=0) if is_taken else _decode_file(data) for n, data, is_taken in rows
-        }
+
+    def unhashed_numbers(self, manifest_id: str) -> list[int]:
+        """Return the files that lacked digests when they were last saved."""
+        query = "SELECT number FROM files INDEXED BY unhashed WHERE id = ? AND unhashed_by != '' ORDER BY number"
+        return [number for (number,) in self._query(query, manifest_id)]
+
+    def last_number(self, manifest_id: str) -> int:
+        """Return the highest number of a file; 0 if the manifest is unknown."""
+        return self._query("SELECT max(number) FROM files WHERE id = ?", manifest_id)[0][0] or 0
+
+    def pages(self, manifest_id: str) -> list[range]:
+        """Return ranges of numbers that cover all files, and of which each fits into memory. There is at least one."""
+        return [
+            numbers_of_page(index) for index in range(max(0, self.last_number(manifest_id) - 1) // PAGE_ENTRIES + 1)
+        ]
+
+    def changed_after(self, manifest_id: str, cursor: int, limit: int) -> tuple[dict[int, ManifestFile], int]:
+        """Return the next files that this index has got after the `cursor`, which starts at 0, and the new cursor."""
+        query = "SELECT rowid, number, data FROM files NOT INDEXED WHERE rowid > ? AND id = ? ORDER BY rowid LIMIT ?"
+        rows = self._query(query, cursor, manifest_id, limit)
+        return {number: _decode_file(data) for _, number, data in rows}, rows[-1][0] if rows else cursor
+
+    def files_of(self, manifest_id: str, numbers: int | Collection[int] = ALL_NUMBERS) -> dict[int, ManifestFile]:
+        """Return files by number, by default all. Those whose path has a later claim have none."""
+        is_taken = "claim AND EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim)"
+        files = {}
+        for number, data, has_lost_path in self._select_files(f"number, data, {is_taken}", manifest_id, numbers):
+            if (file := _decode_file(data)).name:
+                files[number] = replace(file, claim=0) if has_lost_path else file
+        return files
 
     def owner_of(self, path: str) -> Owner | None:
         return next(iter(self.owners_of(path)), None)
@@ -232,14 +257,25 @@ class Manifests:
         with self.current():
             self.note(manifest_id, number, seen, fingerprint="", mismatch=mismatch)
             with suppress(OSError):  # the disk may be the cause
-                if seen.fingerprint and (manifest := self.get(manifest_id)):
-                    self.save([manifest])
+                if seen.fingerprint and self.get(manifest_id):
+                    self.save([self._load(manifest_id, [number])])
 
     def save_digests(self, manifest_id: str) -> None:
         """Write the manifest with the digests that the index has got since it was saved."""
         with self.current():
-            if self._query("SELECT 1 FROM manifests WHERE id = ? AND NOT is_hashed", manifest_id):
-                self.save([self._load(manifest_id)])
+            if numbers := self.unhashed_numbers(manifest_id):
+                self.save([self._load(manifest_id, numbers)])
+
+    def save_part(self, head: Manifest, files: Mapping[int, ManifestFile]) -> None:
+        """Write these rows of a group's manifest, like `save`. A row without a name is removed."""
+        if files:
+            self.save([replace(head, numbers=tuple(files), files=tuple(files.values()))])
+
+    def set_aside(self, group: Manifest, files: Sequence[ManifestFile]) -> None:
+        """Remember files of a group whose numbers go to other files, so that it can take them back under new ones."""
+        if files:
+            manifest_id = f"{group.id}-{self.next_stamp()}{_RETIRED}"
+            self.save([replace(group, id=manifest_id, task="", files=tuple(files))])
 
     def save(self, manifests: Sequence[Manifest]) -> None:
         """Write the manifests durably, with one fsync. The next query adds them to the index, like those of other nodes."""
@@ -279,7 +315,7 @@ class Manifests:
             for manifest in forgotten:
                 for other, number in () if manifest.moves else self._query(query, manifest.id):
                     earlier.setdefault(other, set()).add(number)
-            changed = [without_claims(self._load(other), numbers) for other, numbers in earlier.items()]
+            changed = [without_claims(self._load(other, numbers), numbers) for other, numbers in earlier.items()]
             retired = [self._retired(one) for one in forgotten if one.task in retire and not one.moves]
             self.save([*changed, *retired, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
 
@@ -287,7 +323,9 @@ class Manifests:
         return Manifest(
             id=manifest.id + _RETIRED,
             task="",
-            files=tuple(file for file in self.files_of(manifest.id).values() if file.claim),
+            files=tuple(
+                file for file in self.files_of(manifest.id, range(1, MAX_RETIRED_FILES + 1)).values() if file.claim
+            ),
             ignores_case=manifest.ignores_case,
             naming=manifest.naming,
         )
@@ -307,7 +345,7 @@ class Manifests:
             self.close()
             self._marker, self._journal, self._max_bytes = marker, "", 0
         if self._connection is None:
-            connection = self._connection = sqlite3.connect(self._index, check_same_thread=False)
+            connection = self._connection = sqlite3.connect(self._index, check_same_thread=False, cached_statements=32)
             try:
                 connection.executescript(_SCHEMA)
             except sqlite3.Error:
@@ -327,10 +365,25 @@ class Manifests:
             assert self._connection is not None
             return self._connection.execute(query, values).fetchall()
 
-    def _load(self, manifest_id: str) -> Manifest:
-        [(head,)] = self._query("SELECT data FROM manifests WHERE id = ?", manifest_id)
-        files = self._query("SELECT data FROM files WHERE id = ? ORDER BY number", manifest_id)
-        return replace(_decode_head(head), files=tuple(_decode_file(one) for (one,) in files))
+    def _select_files(self, columns: str, manifest_id: str, numbers: int | Collection[int]) -> list[Any]:
+        query = f"SELECT {columns} FROM files f WHERE id = ? AND number {{}} ORDER BY number"
+        if isinstance(numbers, int):
+            numbers = range(numbers, numbers + 1)
+        if isinstance(numbers, range):
+            return self._query(query.format("BETWEEN ? AND ?"), manifest_id, numbers.start, numbers.stop - 1)
+        return self._query(query.format("IN (SELECT value FROM json_each(?))"), manifest_id, _as_json(numbers))
+
+    def _load(self, manifest_id: str, numbers: Collection[int] = ()) -> Manifest:
+        """Return a whole manifest. For a group, return the part with these `numbers`."""
+        head = _decode_head(self._query("SELECT data FROM manifests WHERE id = ?", manifest_id)[0][0])
+        rows = self._select_files("number, data", manifest_id, numbers if head.has_parts else ALL_NUMBERS)
+        files = tuple(_decode_file(data) for _, data in rows)
+        return replace(head, files=files, numbers=tuple(number for number, _ in rows) if head.has_parts else ())
+
+    def _parts_of(self, manifest_id: str) -> Iterator[Manifest]:
+        for first in range(1, self.last_number(manifest_id) + 1, ROWS_PER_LINE):
+            if (part := self._load(manifest_id, range(first, first + ROWS_PER_LINE))).files:
+                yield part
 
     def _read_journals(self) -> None:
         offsets = dict(self._query("SELECT name, offset FROM journals"))
@@ -353,32 +406,58 @@ class Manifests:
                 self._query("REPLACE INTO journals VALUES (?, ?)", name, offset)
 
     def _apply(self, lines: list[bytes], writer: str) -> None:
-        """Index the latest version of each manifest. Use few statements, because each one releases the GIL."""
+        """Index the latest version of each manifest and row. Use few statements, because each one releases the GIL."""
         latest: dict[str, tuple[Manifest, int]] = {}
+        parts = []
         for line in lines:
             with suppress(ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash
                 manifest = _decode_line(line)
-                is_valid = all(0 <= n < 1 << 63 for n in (manifest.stamp, *(file.claim for file in manifest.files)))
-                if is_valid and manifest.stamp >= latest.get(manifest.id, (manifest,))[0].stamp:
+                integers = (manifest.stamp, *manifest.numbers, *(file.claim for file in manifest.files))
+                if min(integers) < 0 or max(integers) >= 1 << 63 or max(manifest.numbers, default=0) > MAX_ENTRIES:
+                    continue
+                self._stamp = max(self._stamp, manifest.stamp)
+                if manifest.numbers:
+                    parts.append(manifest)
+                elif manifest.stamp >= latest.get(manifest.id, (manifest,))[0].stamp:
                     latest[manifest.id] = manifest, len(line)
-        known = dict(
-            self._query(
-                "SELECT id, stamp FROM manifests WHERE id IN (SELECT value FROM json_each(?))", _as_json(latest)
-            )
+        query = "SELECT id, whole_stamp FROM manifests WHERE id IN (SELECT value FROM json_each(?))"
+        whole_stamps = dict(self._query(query, _as_json({*latest, *(part.id for part in parts)})))
+        for manifest, length in latest.values():
+            if manifest.stamp > whole_stamps.get(manifest.id, -1):
+                if manifest.id in whole_stamps:
+                    self._query("DELETE FROM files WHERE id = ? AND stamp < ?", manifest.id, manifest.stamp)
+                    self._query("UPDATE manifests SET whole_stamp = ? WHERE id = ?", manifest.stamp, manifest.id)
+                whole_stamps[manifest.id] = manifest.stamp
+                self._index_line(manifest, writer, length, manifest.stamp)
+        for part in parts:
+            # A part from before its manifest was forgotten may come from another node's journal.
+            if part.stamp > (whole_stamp := whole_stamps.get(part.id, -1)):
+                self._index_line(part, writer, 0, whole_stamp)
+
+    def _index_line(self, manifest: Manifest, writer: str, length: int, whole_stamp: int) -> None:
+        """Index the head and the files of a line, unless the index has later ones."""
+        head = _encode(replace(manifest, files=(), numbers=()))
+        self._insert(
+            "manifests",
+            "id = column1",
+            [(manifest.id, manifest.task, manifest.stamp, writer, length, whole_stamp, head)],
         )
-        assert self._connection is not None
-        for manifest, length in (one for one in latest.values() if one[0].stamp > known.get(one[0].id, -1)):
-            self._stamp = max(self._stamp, manifest.stamp)
-            is_hashed = bool(manifest.moves) or not manifest.task or all(file.is_hashed for file in manifest.files)
-            values = manifest.task, manifest.stamp, writer, length, is_hashed, _encode(replace(manifest, files=()))
-            self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
-            if manifest.id in known:
-                self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
-            rows = (
-                (manifest.id, n, one.path.lower() if manifest.ignores_case else one.path, one.claim, _encode(one))
-                for n, one in enumerate(manifest.files, 1)
-            )
-            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
+        needs_digests = bool(manifest.task) and not manifest.moves
+        rows = []
+        for number, file in manifest.numbered_files:
+            path = file.path.lower() if manifest.ignores_case else file.path
+            unhashed_by = writer if needs_digests and not file.is_hashed else ""
+            rows.append((manifest.id, number, manifest.stamp, path, file.claim, unhashed_by, _encode(file)))
+        for start in range(0, len(rows), _ROWS_PER_STATEMENT):
+            self._insert("files", "id = column1 AND number = column2", rows[start : start + _ROWS_PER_STATEMENT])
+
+    def _insert(self, table: str, same_key: str, rows: Sequence[tuple[object, ...]]) -> None:
+        """Insert rows of seven columns, except those whose stamp in the third is not later than that in the table."""
+        values = ", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * len(rows))
+        is_known = f"EXISTS (SELECT 1 FROM {table} WHERE {same_key} AND stamp >= column3)"
+        self._query(
+            f"REPLACE INTO {table} SELECT * FROM (VALUES {values}) WHERE NOT {is_known}", *chain.from_iterable(rows)
+        )
 
     def _new_name(self) -> str:
         return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"
@@ -401,18 +480,31 @@ class Manifests:
         # A forgotten manifest would come back from another node's journal, or stay in its index.
         others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
         is_shared, live, room = bool(others) or self._folder.has_other_nodes(), {}, MAX_RETIRED_BYTES
-        query = "SELECT id, task, bytes FROM manifests WHERE writer = ? ORDER BY stamp DESC"
+        # Each node that shares the folder may have written the latest version of some rows of a group.
+        groups = dict(self._query("SELECT id, whole_stamp FROM manifests WHERE id = task"))
+        query = "SELECT id, task, bytes FROM manifests WHERE writer = ? AND id != task ORDER BY stamp DESC"
         for manifest_id, task, length in self._query(query, self._node):
             if is_retired := manifest_id.endswith(_RETIRED):
                 room -= length
             if room >= 0 if is_retired else task or is_shared:
                 live[manifest_id] = length
-        self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES
+        # A row of a group is written twice, and takes about twice as much space in the journal as in the index.
+        query = "SELECT 2 * total(length(data)) FROM files WHERE id IN (SELECT value FROM json_each(?))"
+        group_bytes = int(self._query(query, _as_json(groups))[0][0])
+        self._max_bytes = 3 * (sum(live.values()) + group_bytes) + MIN_JOURNAL_BYTES
         if size <= self._max_bytes:
             return
         self._journal = ""
-        self._append(self._new_name(), map(self._load, live))
-        for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
+        name, old_journals = (
+            self._new_name(),
+            self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"),
+        )
+        # If a group was forgotten and has come back, other nodes may still have its earlier rows.
+        forgotten = [Manifest(id=group, task="", stamp=stamp) for group, stamp in groups.items() if stamp >= 0]
+        indexed_bytes = self._append(name, chain(forgotten, *map(self._parts_of, groups)))
+        self._append(name, map(self._load, live))
+        self._query("REPLACE INTO journals VALUES (?, ?)", name, indexed_bytes)
+        for (old,) in old_journals:
             (self._journals / old).unlink(missing_ok=True)
         # Those that still count are read again from the new journal.
         self._query(
@@ -422,11 +514,11 @@ class Manifests:
         self._read_journals()
 
 
-def _as_json(ids: Iterable[str]) -> str:
+def _as_json(ids: Iterable[str | int]) -> str:
     return msgspec.json.encode(list(ids)).decode()
 
 
 def without_claims(manifest: Manifest, numbers: set[int]) -> Manifest:
     """Return the manifest with these files as missing. A retired one drops them, so that a path's history stays short."""
-    files = (replace(file, claim=0) if number in numbers else file for number, file in enumerate(manifest.files, 1))
+    files = (replace(file, claim=0) if number in numbers else file for number, file in manifest.numbered_files)
     return replace(manifest, files=tuple(file for file in files if file.claim or manifest.task))

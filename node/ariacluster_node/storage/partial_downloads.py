@@ -172,8 +172,9 @@ def describe(data: Path) -> Listing | None:
         valid_controls.add(path)
     if not files:
         return None
-    if VERSIONS in entries and entries[VERSIONS].is_file():
-        files.add(VERSIONS)
+    # Each file of a group has a folder with a record of its own.
+    records = {VERSIONS, *(os.path.join(os.path.dirname(path), VERSIONS) for path in files)}
+    files |= {path for path in records if path in entries and entries[path].is_file()}
     return Listing(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 

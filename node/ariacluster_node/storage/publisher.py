@@ -17,17 +17,16 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
+from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
-from ariacluster.domain.name_conflicts import NAME_TAKEN, OTHER_CONTENT, Naming
-from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
-from ariacluster_node.storage.interface import BLOCK_BYTES
-from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests, Move, without_claims
+from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
+from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable, unavailable
+from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.manifests import Manifest, Manifests, Move, without_claims
 from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     is_unchanged,
     missing_folders,
-    open_regular,
     parts_of,
     remove,
     set_owner,
@@ -45,8 +44,6 @@ _BAD_NAME = {errno.EINVAL, errno.ENOENT, errno.EILSEQ}
 MADE_FOR_GROUP = "group"
 """The owner of folders that were created for the files of a group."""
 
-MAX_COMPARISONS = 256
-"""Results that are remembered, because comparing a large file takes minutes."""
 
 _ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 
@@ -59,7 +56,6 @@ class Publisher:
         self._folder = folder
         self._manifests = manifests
         self._ignores_case = functools.cache(lambda disk: os.path.exists(disk + STAGING.upper()))
-        self._compared: dict[tuple[str, int, str], bool] = {}
         self.folders_lock = threading.RLock()
         """Keeps a folder from being removed as empty between its creation and its first file."""
 
@@ -76,7 +72,7 @@ class Publisher:
         if any(file.path for file in files):
             units = {files[number - 1].path: {number: ""} for number in staged}
             # A repair displaces nothing.
-            naming = replace(manifest.naming, overwrites=False, merges=False, renames=not manifest.naming.is_exact)
+            naming = replace(manifest.naming, overwrites=False, merges=False, renames=True)
             manifest = replace(manifest, naming=naming)
         else:
             if dir and not (self._root / dir).is_dir():
@@ -94,28 +90,21 @@ class Publisher:
         moves = []
         for wanted, rests in units.items():
             tree = scratch / f"tree-{min(rests)}" if any(rests.values()) else None
-            replaces = "" if tree or wanted in reserved else self._replaceable(wanted, manifest)
-            may_exist = manifest.naming.is_exact and not (replaces or tree or wanted in reserved)
-            if may_exist and (same := self.find_identical(manifest.task, manifest.attempt, staged[min(rests)], wanted)):
-                if borrowed := self._borrowed(files[min(rests) - 1], wanted, same):
-                    files[min(rests) - 1] = borrowed
-                    continue
-                replaces = fingerprint_of(same)
-            target = wanted if replaces else self._free_path(wanted, reserved, manifest.naming)
+            replaces = "" if tree or wanted in reserved else self.replaceable(wanted, manifest)
+            target = wanted if replaces else self.free_path(wanted, reserved, manifest.naming)
             reserved.add(target)
             if tree:
                 remove(tree)
             for number, rest in rests.items():
                 set_owner(staged[number], manifest.id)
                 status = staged[number].lstat()
-                _checked(target + rest)
+                checked(target + rest)
                 files[number - 1] = replace(
                     files[number - 1],
                     modified=status.st_mtime_ns,
                     path=target + rest,
                     claim=claim,
                     fingerprint="",
-                    is_borrowed=False,
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
             moves.append(Move(target, sources, wanted, self._relative(tree) if tree else "", replaces))
@@ -125,34 +114,12 @@ class Publisher:
             files=tuple(files),
             moves=tuple(moves),
             stamp=0,
-            ignores_case=self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0]),
+            ignores_case=self.ignores_case(scratch),
         )
 
-    def find_identical(self, task_id: str, attempt: int, staged: Path, path: str) -> os.stat_result | None:
-        """Return the status of the file at `path` if it has the bytes of the `staged` file of this attempt."""
-        if not os.path.lexists(self._root / path):
-            return None
-        with suppress(FileNotFoundError, NotFound), open(open_regular(self._root, _checked(path)), "rb") as existing:
-            status = os.fstat(existing.fileno())
-            if (is_same := self._compared.get(key := (task_id, attempt, fingerprint_of(status)))) is None:
-                is_same = status.st_size == staged.lstat().st_size
-                with staged.open("rb") as new:
-                    while is_same and (block := new.read(BLOCK_BYTES)):
-                        is_same = block == existing.read(BLOCK_BYTES)
-                if status.st_size > BLOCK_BYTES:
-                    self._compared = dict([*self._compared.items(), (key, is_same)][-MAX_COMPARISONS:])
-            return status if is_same and fingerprint_of(os.fstat(existing.fileno())) == key[2] else None
-        return None
-
-    def _borrowed(self, file: ManifestFile, path: str, status: os.stat_result) -> ManifestFile | None:
-        """Return the file as the identical one at `path`. None if a removed task has written that, which makes it ours."""
-        owner, claim = self._manifests.owner_of(path), self._manifests.next_stamp()
-        if owner and is_unchanged(status, owner.file.size, owner.file.modified):
-            if not (owner.head.task or owner.file.is_borrowed):
-                return None
-            claim = owner.file.claim
-        found = replace(file, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
-        return replace(found, path=path, claim=claim, is_borrowed=True)
+    def ignores_case(self, scratch: Path) -> bool:
+        """Return whether the disk of a folder below a staging folder is case-insensitive."""
+        return self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0])
 
     def publish_all(self, planned: Sequence[Manifest]) -> list[Manifest | Unavailable]:
         """Run the renames of a batch, one step at a time for all, to share the fsyncs. A manifest may be one that an earlier
@@ -160,7 +127,7 @@ class Publisher:
         with as_unavailable("storage.cannot_write"):
             self._manifests.save(planned)  # also for a later try: its fsync may have failed
             changed: set[Path] = set()
-            prepare = functools.cache(functools.partial(self._prepare, changed))  # most go to the same folder
+            prepare = functools.cache(functools.partial(self.prepare, changed))  # most go to the same folder
             with self.folders_lock:
                 results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
             for folder in changed:
@@ -185,7 +152,7 @@ class Publisher:
         else:
             self._manifests.forget([manifest.id])
 
-    def _prepare(self, changed: set[Path], dir: str, is_for_group: bool) -> "_Permissions | None":
+    def prepare(self, changed: set[Path], dir: str, is_for_group: bool) -> "_Permissions | None":
         """Create a destination, and return what its files inherit. Add the folders that must be synced to `changed`."""
         self._folder.check_disk(dir)
         made = missing_folders(self._root, dir)  # a symlink may have appeared
@@ -206,7 +173,7 @@ class Publisher:
                 is_retry, is_pending = bool(manifest.stamp), self._is_pending(move)
                 if not (is_retry or is_pending):
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), min(move.staged.values()))
-                permissions = prepare(_checked(move.target).rpartition("/")[0], manifest.naming.group_depth is not None)
+                permissions = prepare(checked(move.target).rpartition("/")[0], False)
                 if is_retry and self._has_appeared(move):  # it gets no fingerprint: a user may have edited it since
                     if is_pending:
                         self._staged(min(move.staged.values())).unlink()
@@ -216,11 +183,13 @@ class Publisher:
                     permissions.apply(source)
                 ctimes = _ctimes_in_tree(source, move, files)
                 has_replaced = bool(move.replaces) and self._overwrite(source, move)
-                while not has_replaced and not _move(source, self._root / moves[index].target, reserved=is_retry):
+                while not has_replaced and not move_to_free_name(
+                    source, self._root / moves[index].target, reserved=is_retry
+                ):
                     is_retry, taken = False, moves[index].target
-                    target = self._free_path(move.wanted, set(), manifest.naming)
+                    target = self.free_path(move.wanted, set(), manifest.naming)
                     for number in move.staged:
-                        path = _checked(target + files[number - 1].path[len(taken) :])
+                        path = checked(target + files[number - 1].path[len(taken) :])
                         files[number - 1] = replace(files[number - 1], path=path, claim=self._manifests.next_stamp())
                     moves[index] = replace(move, target=target, replaces="")
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
@@ -242,23 +211,22 @@ class Publisher:
         except Unavailable:
             return False
         return path not in reserved and (
-            not os.path.lexists(self._root / path) or bool(self._replaceable(path, manifest))
+            not os.path.lexists(self._root / path) or bool(self.replaceable(path, manifest))
         )
 
-    def _replaceable(self, path: str, manifest: Manifest) -> str:
+    def replaceable(self, path: str, manifest: Manifest, own_name: str = "") -> str:
         """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
-        check has found it, see `StoredFiles.check_in_the_way`."""
+        check has found it, see `StoredFiles.check_in_the_way`. A file of a group also replaces its older version, which has
+        its `own_name`."""
         naming = manifest.naming
-        may_replace = (naming.may_replace or naming.is_exact) and os.path.lexists(self._root / path)
+        may_replace = (naming.overwrites or own_name) and os.path.lexists(self._root / path)
         if not may_replace or (owner := self._manifests.owner_of(path)) is None:
             return ""
         head, _, file = owner
         is_late = not manifest.downloader and head.naming.added_at > manifest.naming.added_at
-        # Another attempt of the same task may be the one that has completed it, unless this is a copy of the result.
-        is_obsolete = head.attempt <= naming.outdated_attempt or (
-            naming.is_exact and not (manifest.downloader or file.is_borrowed)
-        )
-        if file.is_doubted or not (is_obsolete if head.task == manifest.task else naming.overwrites and not is_late):
+        # Another attempt of the same task may be the one that has completed it, so its files stay.
+        is_allowed = head.task != manifest.task and naming.overwrites and not is_late
+        if file.is_doubted or not (is_allowed or owner.is_version_of(manifest, own_name)):
             return ""
         with suppress(FileNotFoundError, NotADirectoryError):
             status = os.lstat(self._root / path)
@@ -293,7 +261,7 @@ class Publisher:
         tree = self._staged(move.tree)
         folders: set[Path] = set()
         for number, staged in move.staged.items():
-            path = tree / _checked(paths[number])[len(move.target) + 1 :]
+            path = tree / checked(paths[number])[len(move.target) + 1 :]
             if path.parent not in folders:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 folders.update(itertools.takewhile(lambda above: above != tree.parent, path.parents))
@@ -330,21 +298,22 @@ class Publisher:
     def _relative(self, path: Path) -> str:
         return os.fspath(path)[len(os.path.join(self._root, "")) :]
 
-    def _free_path(self, wanted: str, reserved: set[str], naming: Naming) -> str:
+    def free_path(self, wanted: str, reserved: set[str], naming: Naming) -> str:
         folder, slash, name = wanted.rpartition("/")
         names = itertools.chain((name,), (numbered(name, number) for number in itertools.count(1)))
         paths = (folder + slash + one for one in names if one != STAGING)
         path = next(one for one in paths if one not in reserved and not os.path.lexists(self._root / one))
         if path != wanted and not naming.renames:
-            raise Unavailable(OTHER_CONTENT if naming.is_exact else NAME_TAKEN, path=wanted)
+            raise Unavailable(NAME_TAKEN, path=wanted)
         return path
 
 
 def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Unavailable:
     """Return the result for one item of a batch, or its error."""
     try:
-        with as_unavailable(error_code):
-            return do(*arguments)
+        return do(*arguments)
+    except OSError as error:
+        return unavailable(error_code, error)
     except Unavailable as error:
         return error
 
@@ -352,7 +321,7 @@ def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Un
 def local_paths(paths: Sequence[str], scratch: Path) -> list[str]:
     """Return paths that the disk of the folder `scratch` accepts, and keeps apart. Names stay as they are wherever possible,
     so they are tried there; a name that it refuses is replaced, as rclone does, and one that is taken gets a number."""
-    if portable_paths(map(_checked, paths)) == list(paths):
+    if portable_paths(map(checked, paths)) == list(paths):
         return list(paths)
     trial = scratch / "names"
     remove(trial)
@@ -382,7 +351,7 @@ def local_paths(paths: Sequence[str], scratch: Path) -> list[str]:
         remove(trial)
 
 
-def _checked(path: str) -> str:
+def checked(path: str) -> str:
     """Raise `Unavailable` if a file could not be read or deleted under this path."""
     try:
         split_path(path)
@@ -435,7 +404,7 @@ def _ctimes_in_tree(tree: Path, move: Move, files: Sequence[ManifestFile]) -> di
     return ctimes
 
 
-def _move(source: Path, target: Path, *, reserved: bool) -> bool:
+def move_to_free_name(source: Path, target: Path, *, reserved: bool) -> bool:
     """Move `source` to `target`, unless that was done already. Return False if the name is taken.
 
     Other nodes may publish into the same folder, so the name is claimed atomically: with a hard link, or with an empty
@@ -485,7 +454,7 @@ def _can_link(source: Path) -> bool:
 
 
 def _is_placeholder(source: Path, target: Path) -> bool:
-    """Return whether `target` is an empty file or folder like the one with which `_move` claims a name."""
+    """Return whether `target` is an empty file or folder like the one with which `move_to_free_name` claims a name."""
     if target.is_symlink() or source.is_dir() != target.is_dir():
         return False
     if target.is_dir():

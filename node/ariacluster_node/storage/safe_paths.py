@@ -3,12 +3,14 @@
 import errno
 import fcntl
 import os
+import posixpath
 import resource
 import signal
 import stat
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain, groupby
 from pathlib import Path, PurePosixPath
 
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
@@ -110,6 +112,23 @@ def open_regular(root: Path, path: str) -> int:
     return descriptor
 
 
+def read_all(root: Path, paths: Iterable[str], max_bytes: int) -> Iterator[tuple[str, bytes]]:
+    """Yield each path below `root` with its content, as far as `open_regular` would open it and it has at most `max_bytes`.
+
+    A folder is opened only once for consecutive files, because that takes longer than reading a small one.
+    """
+    for _, siblings in groupby(paths, key=posixpath.dirname):
+        with suppress(OSError, NotFound, InvalidInput), ExitStack() as stack:
+            first = next(siblings)
+            folder, _ = open_parent(root, first)
+            stack.callback(os.close, folder)
+            for path in chain([first], siblings):
+                with suppress(OSError), open(os.open(posixpath.basename(path), _FILE, dir_fd=folder), "rb", 0) as file:
+                    status = os.fstat(file.fileno())
+                    if stat.S_ISREG(status.st_mode) and status.st_size <= max_bytes:
+                        yield path, file.read(status.st_size)
+
+
 def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
     """Return whether it is a regular file with this length (bytes) and time (ns since the epoch)."""
     is_rounded = status.st_mtime_ns % EXFAT_TIME_STEP_NS == 0 and abs(status.st_mtime_ns - modified) <= FAT_TIME_STEP_NS
@@ -141,14 +160,14 @@ def without_writers(root: Path, path: str) -> Iterator[bool]:
             os.close(descriptor)
 
 
-def set_owner(path: Path, manifest_id: str) -> None:
+def set_owner(path: Path | str, manifest_id: str) -> None:
     """Record the file's manifest in an extended attribute, if the disk supports that. Two downloads of one link may have the
     same bytes and time, and symlinks or a disk that two folders share may give their file several paths."""
     with suppress(OSError, AttributeError):  # only Linux has this function
         os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)
 
 
-def has_owner(path: Path, owner: str) -> bool:
+def has_owner(path: Path | str, owner: str) -> bool:
     with suppress(OSError, AttributeError):
         return os.getxattr(path, _OWNER, follow_symlinks=False) == owner.encode()
     return False
@@ -242,7 +261,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     sync_path(path.parent)
 
 
-def sync_path(path: os.PathLike[str]) -> None:
+def sync_path(path: Path | str) -> None:
     """Sync a file or folder to disk. Raises `OSError`."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:

@@ -23,7 +23,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
-from ariacluster_node.storage.safe_paths import DATA, list_tree, remove
+from ariacluster_node.storage.safe_paths import DATA, list_tree, remove, sync_path
 from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
@@ -97,6 +97,32 @@ class LocalDownloadStorage:
 
         return await in_thread("storage.cannot_read", describe)
 
+    async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:
+        def open_folder() -> Path:
+            folder = self._existing_data(task_id) / name
+            if discard_existing:
+                remove(folder)
+            folder.mkdir(exist_ok=True)
+            _remove_unresumable_files(folder)
+            return folder
+
+        return await in_thread("storage.cannot_prepare", open_folder)
+
+    async def finish_file(self, task_id: str, name: str, path: str | None) -> Path | None:
+        def keep() -> Path | None:
+            data = self._existing_data(task_id)
+            # Opening the data folder again would delete the file, because it no longer has a control file.
+            kept = data.with_name(f"complete-{name}")
+            if path is not None:
+                try:
+                    sync_path(data / name / path)
+                    os.replace(data / name / path, kept)
+                finally:
+                    remove(data / name)
+            return kept if kept.is_file() else None
+
+        return await in_thread("storage.cannot_write", keep)
+
     async def completed_bytes(self, task_id: str) -> int:
         return await in_thread(
             "storage.cannot_read", lambda: partial_downloads.completed_bytes(self._existing_data(task_id))
@@ -122,9 +148,7 @@ class LocalDownloadStorage:
     async def sync(self, request: PublishRequest) -> None:
         if not await self._sync(request):
             return
-        if request.naming.is_exact:
-            await in_thread("storage.cannot_read", self._finished.compare, request)
-        if request.naming.may_replace:
+        if request.naming.overwrites:
             names = await in_thread("storage.cannot_read", self._finished.names_of, request)
             await self.files.check_in_the_way(request.dir, names)
 

@@ -12,12 +12,12 @@ import asyncio
 import errno
 import hashlib
 import os
-import shutil
+import posixpath
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from enum import Enum
-from functools import cache
+from itertools import islice
 from math import inf
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, TypeVar
@@ -27,18 +27,21 @@ from msgspec.structs import replace
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
-from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
-from ariacluster_node.storage.finished_downloads import SYNC_POOL
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
     MAX_BATCH_BYTES,
     BatchRequest,
+    FileRow,
     Listing,
-    SmallFile,
+    ManifestFile,
+    NewFile,
+    Rows,
+    RowsRequest,
 )
-from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
+from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
+from ariacluster_node.storage.parts import PartPublisher, digest_of_small
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher
 from ariacluster_node.storage.safe_paths import (
     DATA,
@@ -49,11 +52,12 @@ from ariacluster_node.storage.safe_paths import (
     missing_folders,
     open_parent,
     open_regular,
+    read_all,
     remove,
     sync_path,
     without_writers,
 )
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, set_time, whole_file
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
 
 T = TypeVar("T")
 
@@ -171,6 +175,7 @@ class StoredFiles:
         self._publisher = publisher
         self._node_name = node_name
         self._hashing = asyncio.Lock()
+        self._parts = PartPublisher(folder, manifests, publisher, self._make_incoming)
 
     @property
     def folder(self) -> str:
@@ -191,9 +196,13 @@ class StoredFiles:
 
     # -- check and read -------------------------------------------------------------------------------------------
 
-    async def look(self, manifest_id: str) -> Findings:
+    async def pages(self, manifest_id: str) -> list[range]:
+        """See `Manifests.pages`."""
+        return await _read(self._manifests.pages, manifest_id)
+
+    async def look(self, manifest_id: str, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
         """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
-        return await _read(self._look, manifest_id)
+        return await _read(self._look, manifest_id, Depth.QUICK, numbers)
 
     async def intact_among(self, manifest_ids: Iterable[str]) -> dict[str, Findings]:
         """Return the manifests whose files all have their fingerprints."""
@@ -211,10 +220,11 @@ class StoredFiles:
         depth: Depth = Depth.QUICK,
         on_read: Callable[[int], object] = id,
         max_bytes: float = inf,
+        numbers: Collection[int] = ALL_NUMBERS,
     ) -> Findings:
         """Check the files, and read those that need it. `on_read` gets the bytes of each step. If they have more than
         `max_bytes`, they stay `unsure`."""
-        files, faults, unsure = found = await _read(self._look, manifest_id, depth)
+        files, faults, unsure = found = await _read(self._look, manifest_id, depth, numbers)
         if sum(files[number].size for number in unsure) > max_bytes:
             return found
         for number in files if depth is Depth.FULL else unsure:
@@ -226,7 +236,27 @@ class StoredFiles:
             except AriaClusterError as fault:
                 faults[number] = fault
         was_read = unsure or depth is Depth.FULL
-        return Findings(await _read(self._manifests.files_of, manifest_id) if was_read else files, faults, [])
+        return Findings(await _read(self._manifests.files_of, manifest_id, numbers) if was_read else files, faults, [])
+
+    async def survey(
+        self,
+        manifest_id: str,
+        depth: Depth = Depth.QUICK,
+        on_read: Callable[[int], object] = id,
+        max_bytes: float = inf,
+    ) -> Findings:
+        """Like `check`, with bounded memory: the result has the first page with files, and examples of what is wrong later."""
+        result = Findings({}, {}, [])
+        for numbers in await self.pages(manifest_id):
+            files, faults, unsure = await self.check(manifest_id, depth, on_read, max_bytes, numbers)
+            if result.files:
+                doubted = (number for number, file in files.items() if file.is_doubted)
+                examples = {*islice(faults, 1), *unsure[:1], *islice(doubted, 1)}
+                files = {number: files[number] for number in examples & files.keys()}
+            result.files.update(files)
+            result.faults.update({number: faults[number] for number in faults if number in files})
+            result.unsure.extend(number for number in unsure if number in files)
+        return result
 
     async def check_in_the_way(self, dir: str, names: Sequence[str]) -> None:
         """Check the files that others with these names in `dir` would overwrite. The publisher relies on their fingerprints,
@@ -292,12 +322,12 @@ class StoredFiles:
 
         return LocalFile(await _read(open_file))
 
-    def _look(self, manifest_id: str, depth: Depth = Depth.QUICK) -> Findings:
-        findings, opened = Findings(self._manifests.files_of(manifest_id), {}, []), None
+    def _look(self, manifest_id: str, depth: Depth = Depth.QUICK, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
+        findings, opened = Findings(self._manifests.files_of(manifest_id, numbers), {}, []), None
         for number, entry in findings.files.items():
             folder = entry.path.rpartition("/")[0]
             with suppress(OSError, ValueError):  # one system call is enough in a folder that is known not to lead out
-                status = os.lstat(self._root / entry.path) if folder == opened and entry.claim else None
+                status = os.lstat(f"{self._root}/{entry.path}") if folder == opened and entry.claim else None
                 if (
                     status
                     and fingerprint_of(status) == entry.fingerprint
@@ -327,6 +357,9 @@ class StoredFiles:
             with suppress(FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
                 if entry.claim:
                     file = StoredFile(open_regular(self._root, entry.path), entry, changed)
+                    if file.fingerprint == entry.replaces:  # This is still the old version, so the new one is missing.
+                        file.close()
+                        raise fault
                     may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.matches_mtime)
                     if file.matches_fingerprint or (may_be_intact and (reread or file.fingerprint != entry.mismatch)):
                         return file
@@ -387,7 +420,8 @@ class StoredFiles:
 
     async def hash(self, manifest_id: str, pause: Callable[[float], Awaitable[None]] | None = None) -> None:
         """Hash the files that are intact and lack digests, and save these. `pause` gets the seconds of each step."""
-        for number, entry in (await _read(self._manifests.files_of, manifest_id)).items():
+        numbers = await _read(self._manifests.unhashed_numbers, manifest_id)
+        for number, entry in (await _read(self._manifests.files_of, manifest_id, numbers)).items():
             with suppress(NotFound, Conflict):
                 while not entry.is_hashed:
                     began = time.monotonic()
@@ -445,18 +479,22 @@ class StoredFiles:
 
     # -- delete ---------------------------------------------------------------------------------------------------
 
-    async def delete(self, manifest_id: str, proof: Proof | None = None) -> list[str]:
+    async def delete(self, manifest_id: str, proof: Proof | None = None, page: range | None = None) -> list[str]:
         """Delete the files that a `check` has found intact and that have their time, and the folders of their own that are
         empty then. Without `proof`, a user has asked for it. Return the paths of the files that stay. Raises `Unavailable`."""
-        return (await in_thread("storage.cannot_delete", self._delete_all, [manifest_id], proof))[manifest_id]
 
-    def _delete_all(self, manifest_ids: Sequence[str], proof: Proof | None) -> dict[str, list[str]]:
-        emptied: set[_Emptied] = set()
-        try:
-            return {manifest_id: self._delete(manifest_id, proof, emptied) for manifest_id in manifest_ids}
-        finally:
-            for one in sorted(emptied, key=lambda one: len(one.folder.parts), reverse=True):
-                self._prune(*one)
+        def delete(numbers: range) -> list[str]:
+            emptied: set[_Emptied] = set()
+            try:
+                return self._delete(manifest_id, numbers, proof, emptied)
+            finally:
+                for folder in sorted(emptied, key=lambda found: len(found.folder.parts), reverse=True):
+                    self._prune(*folder)
+
+        kept = []
+        for numbers in [page] if page else await self.pages(manifest_id):
+            kept += await in_thread("storage.cannot_delete", delete, numbers)
+        return kept
 
     def _prune(self, folder: PurePosixPath, dir: str, group_depth: int | None) -> None:
         """Remove the folder and those above it while they are empty and belong to the task or its group. Sync the next one."""
@@ -472,11 +510,11 @@ class StoredFiles:
             if (self._root / folder).is_dir():
                 sync_path(self._root / folder)
 
-    def _delete(self, manifest_id: str, proof: Proof | None, emptied: set[_Emptied]) -> list[str]:
+    def _delete(self, manifest_id: str, numbers: range, proof: Proof | None, emptied: set[_Emptied]) -> list[str]:
         if (manifest := self._manifests.get(manifest_id)) is None:
             return []
         kept = []
-        for number, entry in enumerate(manifest.files, 1):
+        for number, entry in self._manifests.files_of(manifest_id, numbers).items():
             if proof and time.time() > proof.valid_until:
                 raise NotReady("file_error.old_proof")
             # Under the lock, this node publishes nothing at the path between the check and the deletion.
@@ -494,6 +532,10 @@ class StoredFiles:
                 except NotFound:
                     if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
                         continue
+                    # After a crash, the version that it was about to replace may still be there.
+                    if entry.replaces and (proof is None or entry.digests in proof.contents):
+                        with suppress(FileNotFoundError, NotFound, NotReady):
+                            self._unlink_unchanged(entry.path, entry.replaces)
             emptied.add(_Emptied(PurePosixPath(entry.path).parent, manifest.dir, manifest.naming.group_depth))
         return kept
 
@@ -512,19 +554,22 @@ class StoredFiles:
             return False
         if proof and file.fingerprint in proof.fingerprints and _has_ctime(file.status):
             return False
-        folder, name = open_parent(self._root, entry.path)
+        self._unlink_unchanged(entry.path, file.fingerprint)
+        return True
+
+    def _unlink_unchanged(self, path: str, fingerprint: str) -> None:
+        folder, name = open_parent(self._root, path)
         try:
-            if fingerprint_of(os.stat(name, dir_fd=folder, follow_symlinks=False)) != file.fingerprint:
-                raise NotReady("file_error.changing", name=entry.path)
+            if fingerprint_of(os.stat(name, dir_fd=folder, follow_symlinks=False)) != fingerprint:
+                raise NotReady("file_error.changing", name=path)
             os.unlink(name, dir_fd=folder)
         except FileNotFoundError:
             pass  # another node of this folder was faster
         except OSError as error:
-            error.filename = os.fspath(self._root / entry.path)
+            error.filename = os.fspath(self._root / path)
             raise
         finally:
             os.close(folder)
-        return True
 
     # -- files from other nodes -----------------------------------------------------------------------------------
 
@@ -539,15 +584,14 @@ class StoredFiles:
 
     async def incoming_folder(self, task_id: str, dir: str) -> Path:
         """Create the folder for the task's files on the disk of `dir`. Raises `Unavailable` if they could not be published."""
+        return await in_thread("storage.cannot_prepare", self._make_incoming, task_id, dir)
 
-        def create() -> Path:
-            missing_folders(self._root, dir)
-            folder = self._folder.staging_for(dir) / _INCOMING / self._folder.of_task(task_id).name
-            for path in (folder.parent, folder):
-                path.mkdir(exist_ok=True)
-            return folder
-
-        return await in_thread("storage.cannot_prepare", create)
+    def _make_incoming(self, task_id: str, dir: str) -> Path:
+        missing_folders(self._root, dir)
+        folder = self._folder.staging_for(dir) / _INCOMING / self._folder.of_task(task_id).name
+        for path in (folder.parent, folder):
+            path.mkdir(exist_ok=True)
+        return folder
 
     async def add(
         self, manifest: Manifest, listing: Listing, numbers: Container[int] | None, incoming: Path
@@ -564,30 +608,12 @@ class StoredFiles:
             staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
             for number in staged:
                 files[number - 1] = replace(files[number - 1], digests=listing.files[number - 1].digests, mismatch="")
-            if manifest.naming.is_exact:  # it may have got a number when it was only passing through
-                files = [replace(file, path="") for file in files]
             arrived = replace(known, files=tuple(files), downloader="", naming=manifest.naming)
             return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
 
-        if numbers is None and manifest.naming.may_replace:
+        if numbers is None and manifest.naming.overwrites:
             await self.check_in_the_way(manifest.dir, [file.path for file in listing.files])
         return await in_thread("storage.cannot_publish", publish)
-
-    async def restore_name(self, manifest: Manifest, naming: Naming) -> None:
-        """Give the only file of a manifest its exact name, in place of the numbered one that was good enough for passing
-        through. It is published again, so that a crash loses nothing."""
-        incoming = await self.incoming_folder(manifest.task, manifest.dir)
-        with closing(await self.open(manifest.id, 1)) as old:
-            entry = old.entry
-            unnamed = replace(manifest, files=(replace(entry, path=""),), naming=naming, downloader="")
-            listing = Listing(files=(whole_file(entry.path, entry.size, entry.modified, entry.digests),))
-            await Transfer(FolderSource(self._root, listing), IncomingFiles(incoming)).run()
-
-            def publish() -> None:
-                self._publisher.finish(self._publisher.plan(unnamed, {1: incoming / "1"}, incoming, set()))
-                self._unlink(old, None)
-
-            await in_thread("storage.cannot_publish", publish)
 
     async def incoming_tasks(self) -> list[str]:
         """Return the tasks of which files have begun to arrive."""
@@ -622,80 +648,74 @@ class StoredFiles:
 
         await in_thread("storage.cannot_delete", discard)
 
-    # -- batches of small files -----------------------------------------------------------------------------------
+    # -- groups ---------------------------------------------------------------------------------------------------
 
-    async def small_files(self, request: BatchRequest) -> dict[str, SmallFile]:
-        """Return by manifest those of the files whose fingerprints prove that they are intact."""
+    async def rows(self, request: RowsRequest) -> Rows:
+        """Return rows of a group's manifest, with the faults of their files unless the request has a cursor."""
+        last = await _read(self._manifests.last_number, request.task)
+        if request.after is not None:
+            files, cursor = await _read(self._manifests.changed_after, request.task, request.after, request.count)
+            return Rows({number: FileRow(file) for number, file in files.items()}, last, cursor)
+        numbers = range(request.first, request.first + request.count)
+        if not request.proof_in:
+            files, faults, _ = await self.look(request.task, numbers)
+        elif request.proof_in == self.folder:
+            await self.hash(request.task)
+            files, faults, _ = await self.check(request.task, Depth.SURE, numbers=numbers)
+        else:
+            raise self.unknown()
+        return Rows({n: FileRow(file, faults[n].message if n in faults else "") for n, file in files.items()}, last)
 
-        def read() -> dict[str, SmallFile]:
+    async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
+        """Return the requested files by number, as far as they have their digests and fit into a batch."""
+
+        def read() -> dict[int, bytes]:
             found, room = {}, MAX_BATCH_BYTES
+            files = self._manifests.files_of(request.task, request.numbers)
+            for path, data in read_all(self._root, [file.path for file in files.values() if file.claim], BLOCK_BYTES):
+                if (room := room - len(data)) < 0:
+                    break
+                found[path] = data
+            offered = {number: found[file.path] for number, file in files.items() if file.path in found}
+            return {number: data for number, data in offered.items() if digest_of_small(data) == files[number].digests}
+
+        return await _read(read)
+
+    async def staged_file(self, head: Manifest, row: ManifestFile, path: Path) -> NewFile:
+        """Return a complete download as a file for `publish_part`. If its destination is on another disk, copy it there."""
+        status = await _read(path.lstat)
+        row = replace(row, size=status.st_size, modified=status.st_mtime_ns)
+        if row.size <= BLOCK_BYTES:
+            return NewFile(row, await _read(path.read_bytes))
+        incoming = await self.incoming_folder(head.task, posixpath.dirname(posixpath.join(head.dir, row.name)))
+        if incoming.is_relative_to(self._folder.staging):
+            return NewFile(row, path)
+        await _read(lambda: (incoming / path.name).mkdir(exist_ok=True))
+        source = FolderSource(path.parent, Listing(files=(whole_file(path.name, row.size, row.modified),)))
+        listing = await Transfer(source, IncomingFiles(incoming / path.name)).run()
+        return NewFile(replace(row, digests=listing.files[0].digests), incoming / path.name / "1")
+
+    async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
+        """Publish files of a group by number, and return the errors of single ones. Raises `Unavailable` if the disk fails."""
+        replaced = files if head.naming.overwrites else await _read(self._manifests.files_of, head.id, files)
+        if replaced:
+            await self.check_in_the_way(head.dir, [files[number].row.name for number in replaced])
+        return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
+
+    async def change_rows(
+        self, head: Manifest, numbers: Collection[int], change: Callable[[int, ManifestFile | None], ManifestFile]
+    ) -> None:
+        """Replace rows of a group by what `change` returns for their number and their current row. No file is touched."""
+
+        def save() -> None:
             with self._manifests.current():
-                entries = {key: self._manifests.files_of(key, 1).get(1) for key in request.manifests}
-            for key, entry in entries.items():
-                if entry and entry.size <= min(room, BLOCK_BYTES) and entry.is_hashed and not entry.is_doubted:
-                    with suppress(AriaClusterError), closing(self._open(entry)) as file:
-                        if file.is_trusted:
-                            data = file.pread(0, entry.size) if request.with_data else b""
-                            found[key] = SmallFile(entry.name, entry.modified, entry.digests, entry.fingerprint, data)
-                            room -= len(data)
-            return found
+                old, known = self._manifests.files_of(head.id, numbers), self._manifests.get(head.id)
+                self._manifests.save_part(
+                    known or head, {number: change(number, old.get(number)) for number in numbers}
+                )
 
-        return await _read(read) if request.folder == self.folder else {}
-
-    async def add_small_files(self, files: Sequence[tuple[Manifest, SmallFile]], min_free: int) -> dict[str, str]:
-        """Publish the files of new manifests together. Return the paths of those that have succeeded, by manifest."""
-        needed = min_free + sum(len(file.data) for _, file in files)
-
-        @cache
-        def parent_for(dir: str) -> Path | None:
-            missing_folders(self._root, dir)
-            (parent := self._folder.staging_for(dir) / _INCOMING).mkdir(exist_ok=True)
-            return parent if shutil.disk_usage(parent).free >= needed else None
-
-        def publish() -> dict[str, str]:
-            planned: dict[Path, Manifest] = {}
-            reserved: set[str] = set()
-            for manifest, file in files:
-                digest = hashlib.sha256(file.data).digest() if file.data else b""
-                with suppress(Unavailable):
-                    if digest != file.digest or manifest.naming.overwrites or not (parent := parent_for(manifest.dir)):
-                        continue
-                    (incoming := parent / self._folder.of_task(manifest.task).name).mkdir()
-                    (staged := incoming / "1").write_bytes(file.data)
-                    set_time(staged, file.modified)
-                    entry = ManifestFile(name=file.name, size=len(file.data), modified=0, digests=digest)
-                    planned[staged] = self._publisher.plan(
-                        replace(manifest, files=(entry,)), {1: staged}, incoming, reserved
-                    )
-            try:
-                list(SYNC_POOL.map(sync_path, [*planned, *(staged.parent for staged in planned)]))
-            except OSError:  # Linux reports a lost write only once, so the next try must not use these files
-                for staged in planned:
-                    remove(staged)
-                raise
-            paths = {}
-            for staged, result in zip(planned, self._publisher.publish_all(list(planned.values())), strict=True):
-                if isinstance(result, Manifest):
-                    remove(staged.parent)
-                    paths[result.id] = result.files[0].path
-            return paths
-
-        return await in_thread("storage.cannot_publish", publish)
-
-    async def staged_among(self, task_ids: Sequence[str]) -> set[str]:
-        """Like `is_staged`, for many tasks."""
-        return set(await _read(os.listdir, self._folder.staging)).intersection(task_ids)
-
-    async def drop_all(self, manifest_ids: Sequence[str], proof: Proof) -> list[str]:
-        """Like `delete`, for many manifests. Forget and return those of which no file stays."""
-
-        def drop() -> list[str]:
-            with self._publisher.folders_lock, self._manifests.current():  # in the publisher's order
-                gone = [key for key, kept in self._delete_all(manifest_ids, proof).items() if not kept]
-                self._manifests.forget(gone)
-            return gone
-
-        return await in_thread("storage.cannot_delete", drop)
+        if numbers:
+            await in_thread("storage.cannot_write", save)
 
 
 def _has_ctime(status: os.stat_result) -> bool:

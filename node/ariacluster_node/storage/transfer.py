@@ -162,8 +162,17 @@ class Transfer:
             if listing.is_complete:
                 await self._incoming.finish({number: one.file for number, one in self._files.items()})
                 digests = {number: b"".join(digest for _, digest in one.digests) for number, one in self._files.items()}
-                files = (replace(file, digests=digests.get(n, file.digests)) for n, file in enumerate(listing.files, 1))
+                files = (
+                    replace(file, digests=digests.get(n, file.digests))
+                    for n, file in enumerate(listing.files, listing.first)
+                )
                 return replace(listing, files=tuple(files))
+
+    async def prefetch(self, listing: Listing) -> None:
+        """Fetch what a running download has now, so that a later `run` has less to do. Raises like `run`."""
+        await self._prepare(listing, None)
+        self.is_active = True
+        await self._fetch(is_complete=False, slot=AsyncExitStack())
 
     async def pass_on(self, number: int, offset: int, length: int) -> bytes:
         """Return bytes for another receiver once they have arrived here. It compares them with the digests itself."""
@@ -174,7 +183,7 @@ class Transfer:
         return await self._incoming.read(number, offset, length)
 
     async def _prepare(self, listing: Listing, numbers: Collection[int] | None) -> None:
-        wanted = {n: file for n, file in enumerate(listing.files, 1) if numbers is None or n in numbers}
+        wanted = {n: file for n, file in enumerate(listing.files, listing.first) if numbers is None or n in numbers}
         known = {n: one for n, one in self._files.items() if n in wanted and one.file.size == wanted[n].size}
         whole = wanted if listing.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
         if new := {number: file for number, file in whole.items() if number not in known}:
@@ -268,7 +277,7 @@ class Transfer:
 
 def check_lengths(listing: Listing) -> None:
     """Raise `InvalidInput` if the sizes and segments in another node's listing are too large or don't fit each other."""
-    if len(listing.files) > MAX_FILES or not all(map(_is_plausible, listing.files)):
+    if len(listing.files) > MAX_FILES or listing.first != 1 or not all(map(_is_plausible, listing.files)):
         raise InvalidInput("partial.invalid", field="files")
 
 
@@ -294,13 +303,19 @@ class IncomingFiles:
             for number, file in files.items():
                 with open(self._folder / str(number), "ab", opener=_no_links) as opened:
                     lengths[number] = opened.truncate(min(file.size, opened.tell()))
-            needed = sum(max(0, file.length - lengths[number]) for number, file in files.items())
-            disk = os.statvfs(self._folder)
-            if needed and needed + self._min_free > disk.f_bavail * disk.f_frsize:
-                raise Unavailable("storage.no_room", size=format_size(needed), reserve=format_size(self._min_free))
+            self._check_room(sum(max(0, file.length - lengths[number]) for number, file in files.items()))
             return lengths
 
         return await in_thread("storage.cannot_write", work)
+
+    async def check_room(self, needed: int) -> None:
+        """Raise `Unavailable` unless the disk has room for so many bytes."""
+        await in_thread("storage.cannot_write", self._check_room, needed)
+
+    def _check_room(self, needed: int) -> None:
+        disk = os.statvfs(self._folder)
+        if needed and needed + self._min_free > disk.f_bavail * disk.f_frsize:
+            raise Unavailable("storage.no_room", size=format_size(needed), reserve=format_size(self._min_free))
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
         def work() -> None:
@@ -384,7 +399,7 @@ def _hash_block(folder: Path, path: str, size: int, block: int) -> bytes:
         return block_digests(file.fileno(), size, block, 1)
 
 
-def set_time(path: Path, modified: int) -> None:
+def set_time(path: Path | str, modified: int) -> None:
     try:
         os.utime(path, ns=(modified, modified))
     except PermissionError:  # a network share whose files all belong to another user

@@ -117,3 +117,5 @@ class JoinResponse(msgspec.Struct, frozen=True):
     membership: Membership
     proof: bytes = b""
     left_at_version: int | None = None
+    command_version: int = 1
+    """That of the member."""

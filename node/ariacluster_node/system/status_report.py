@@ -23,6 +23,10 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     upload_speed: int = 0
     seeders: int = 0
     seeding: bool = False
+    completed_files: int = 0
+    """See `Checkpoint`."""
+    failed_files: int = 0
+    """See `Checkpoint`."""
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Show, edit, pause, move, relink and remove tasks and groups. Responses include the caller's own changes."""
+"""Show, edit, pause, move, relink and remove tasks. Responses include the caller's own changes."""
 
 import re
 from collections import Counter
@@ -20,15 +20,19 @@ from ariacluster_node.files.copy_placement import folder_to_leave
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
-from ariacluster_node.state.file_locations import copies_with_files, folders_of, occupied_folders
+from ariacluster_node.state.file_locations import (
+    copies_with_files,
+    folders_of,
+    keeping_folders,
+    occupied_folders,
+    size_of,
+)
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
-from ariacluster_node.tasks.group_actions import GroupActions
-from ariacluster_node.tasks.group_progress import GroupSpeeds
-from ariacluster_node.tasks.resources import TaskResources
-from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.resources import TaskResources, keeping_nodes
+from ariacluster_node.tasks.submit import Submissions, refuse_group
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
     "pause": Pause,
@@ -42,6 +46,9 @@ ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]]
 MIN_PREFIX = 4
 """Shortest id prefix (hex digits) accepted in place of an id."""
 
+MAX_NAMED_MATCHES = 10
+"""Tasks that the error about an ambiguous name lists."""
+
 MOVE_ATTEMPTS = 3
 """Attempts per move: the leader may assign a new task at the same moment."""
 
@@ -52,25 +59,16 @@ KEEP_DELAY_MS = 5_000
 class TaskActions:
     """Changes single tasks, and returns them as API resources."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        node_status: NodeStatuses,
-        submissions: Submissions,
-        groups: GroupActions,
-        clock: Clock,
-    ) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, submissions: Submissions, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._submissions = submissions
-        self._groups = groups
         self._clock = clock
-        self.group_speeds = GroupSpeeds(replica, clock)
 
     async def edit(self, task_id: str, patch: TaskPatch, login: str = "") -> TaskResource:
         """Change a task's settings. Fields missing in the patch stay as they are. `login`: for the links of a group."""
         task = self.find(task_id)
-        await (self._groups if task.is_group else self._submissions).edit(task.id, patch, login=login)
+        await self._submissions.edit(task.id, patch, login=login)
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
@@ -80,9 +78,6 @@ class TaskActions:
                 "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])
             )
         task = self.find(task_id)
-        if task.is_group:
-            await self._groups.run_action(task.id, action)
-            return self.show(task.id)
         if action == "retry":
             await self.refresh_copies([task.id])
         await self._replica.change(ACTIONS[action](task.id))
@@ -94,17 +89,13 @@ class TaskActions:
 
     async def move(self, task_id: str, target: Member, source: Member | None = None) -> TaskResource:
         """Move a task to another node, with its partial files if they are reachable. Raises `Conflict` if the task
-        can't run there. Needs recent status reports. The files of a completed task leave `source`, by default
+        can't run there. Needs recent status reports. The files of a completed task or a group leave `source`, by default
         their first location, once they have arrived."""
         task = self.find(task_id)
-        if task.is_group:
-            _check_stores_files(target)
-            await self._groups.move(task.id, target, source)
-            return self.show(task.id)
-        if task.result is not None:
-            if task.spec.parent:
-                raise Conflict("group.file_move", id=task.spec.parent)
-            held = [copy.folder for copy in copies_with_files(task, folders_of(self._replica.state.members))]
+        folders = folders_of(self._replica.state.members)
+        if task.listing or task.result:
+            stored = [copy.folder for copy in copies_with_files(task, folders)]
+            held = keeping_folders(task, folders) if task.listing else stored
             return await self.copy(task.id, target, replaces=folder_to_leave(task, held, target, source))
         for tries_left in reversed(range(MOVE_ATTEMPTS)):
             task = self.find(task.id)
@@ -126,31 +117,31 @@ class TaskActions:
         return self.show(task.id)
 
     async def copy(self, task_id: str, target: Member, *, replaces: str = "") -> TaskResource:
-        """Have `target` get the files of a completed task, or check and repair those that it has. `replaces`: see `Copy`."""
+        """Have `target` get the files of a completed task or a group, or check and repair those that it has.
+        `replaces`: see `Copy`."""
         task = self.find(task_id)
-        if task.state is not TaskState.COMPLETED:
+        if task.state is not TaskState.COMPLETED and not task.listing:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")
         _check_stores_files(target)
-        if task.is_group:
-            await self._groups.copy(task.id, target)
-            return self.show(task.id)
-        if not any(copy.folder in folders_of(self._replica.state.members) for copy in task.copies):
+        folders = folders_of(self._replica.state.members)
+        if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict("file_error.node_removed")
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
     async def relink(self, task_id: str, request: RelinkRequest) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
-        task = self._find_download(task_id)
+        task = self.find(task_id)
         await self._submissions.relink(task, request)
         return self.show(task.id)
 
     async def keep(self, task_id: str) -> TaskResource:
         """Accept the file of a task that failed because it looks like an error page. The node that has the file publishes it;
         if it is gone, it is downloaded again."""
-        task = self._find_download(task_id)
+        task = self.find(task_id)
+        refuse_group(task)
 
         def command() -> Retry:
             current = self.find(task.id)
@@ -164,7 +155,7 @@ class TaskActions:
 
     async def trust(self, task_id: str, request: TrustRequest) -> TaskResource:
         """Retry a failed task with a new login, which other hosts may get, too. Its partial files are kept."""
-        task = self._find_download(task_id)
+        task = self.find(task_id)
         await self._submissions.trust(task, request)
         return self.show(task.id)
 
@@ -172,27 +163,25 @@ class TaskActions:
         """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
         task = self.find(task_id)
         sizes = await self.stored_sizes([task.id] if data else [])
-        await (
-            self._groups.remove(task.id, data=data) if task.is_group else self._replica.change(Remove(task.id, data))
-        )
+        await self._replica.change(Remove(task.id, data))
         if not (data and (task.result or sizes)):
             return f"Task {task.id} removed"
         folders = folders_of(self._replica.state.members)
+        bound = "" if task.result else "up to "
         sentences = [
-            f"{node.name} deletes its files ({format_size(sizes[node.folder])})"
+            f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])})"
             + ("." if self._reachable(node.id) else " as soon as it is back.")
-            for node in (folders[folder].keeper(task) for folder in sizes if folder in folders)
+            for node in (folders[folder].node_for(task) for folder in sizes if folder in folders)
         ]
         return " ".join([f"Task {task.id} removed.", *sentences])
 
     async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
-        """Return the bytes that these tasks and groups take at most in each download folder."""
+        """Return the bytes that these tasks take at most in each download folder."""
         state, sizes = self._replica.state, Counter[str]()
-        folders, seen = folders_of(state.members), set()
-        async for task_id in in_turns(one for named in task_ids for one in state.file_ids(named) or [named]):
-            if task_id not in seen and (task := state.tasks.get(task_id)) and task.result:
-                seen.add(task_id)
-                sizes.update({one: task.result.total_bytes for one in occupied_folders(task) if one in folders})
+        folders = folders_of(state.members)
+        async for task_id in in_turns(task_ids):
+            if (task := state.tasks.get(task_id)) and (task.result or (task.listing and task.attempt)):
+                sizes.update({folder: size_of(task) for folder in occupied_folders(task) if folder in folders})
         return sizes
 
     def find(self, task_id: str) -> Task:
@@ -203,11 +192,13 @@ class TaskActions:
             return task
         found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
         # A server may choose a group's name, which must not stand in for the id of a removed task.
-        groups = () if re.fullmatch("[0-9a-f]{16}", wanted) else self._replica.state.all_groups()
-        named = [group for group in groups if group.spec.out == task_id.removesuffix("/")]
+        named = [] if re.fullmatch("[0-9a-f]{16}", wanted) else self._groups_named(task_id.removesuffix("/"))
         found += named
+        if len(found) > 1 and named:
+            matches = [self._with_keepers(task) for task in found[:MAX_NAMED_MATCHES]]
+            raise Conflict("group.ambiguous", n=len(found), id=task_id, matches=matches)
         if len(found) > 1:
-            raise Conflict("group.ambiguous" if named else "refused.several_tasks", n=len(found), id=task_id)
+            raise Conflict("refused.several_tasks", n=len(found), id=task_id)
         if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
             raise NoQuorum("standalone.unknown_task", id=task_id)
         if not found:
@@ -220,16 +211,21 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
-        return map(
-            TaskResources(self._replica, self._node_status, self.group_speeds, self._clock.now()).describe, tasks
-        )
+        return map(TaskResources(self._replica, self._node_status, self._clock.now()).describe, tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 
-    def _find_download(self, task_id: str) -> Task:
-        if (task := self.find(task_id)).is_group:
-            raise InvalidTransition("group.is_group", id=task.id)
-        return task
+    def _groups_named(self, name: str) -> list[Task]:
+        """Return the groups with this name. If this node keeps any of them, return only those."""
+        state = self._replica.state
+        named = [group for group in map(state.tasks.__getitem__, state.groups) if group.spec.out == name]
+        folders, me = folders_of(state.members), state.members.get(self._replica.node_id)
+        return [group for group in named if me and me.folder in keeping_folders(group, folders)] or named
+
+    def _with_keepers(self, task: Task) -> str:
+        """Return the task's id with the names of the nodes that keep it: `3f2a… (nas, laptop)`."""
+        keepers = keeping_nodes(task, folders_of(self._replica.state.members))
+        return f"{task.id} ({', '.join(node.name for node in keepers)})" if keepers else task.id
 
     def _check_move(self, task: Task, target: Member) -> None:
         """Raise an error if the task can't move to `target`."""

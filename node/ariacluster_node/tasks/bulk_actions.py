@@ -15,9 +15,8 @@ from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.state.commands import Command, Remove
-from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
-from ariacluster_node.tasks.fan_out import CHUNK_SIZE, fan_out
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
@@ -27,6 +26,9 @@ COMMANDS: dict[str, Callable[[str], Command]] = {
     "delete": partial(Remove, data=True),
 }
 """Actions that are a single command. The others check each task first."""
+
+CHUNK_SIZE = 1_000
+"""Tasks per round of proposals."""
 
 MAX_AT_ONCE = 64
 """Tasks that are moved or edited at a time."""
@@ -71,7 +73,7 @@ class BulkActions:
         found = await self._task_query.matching(selector)
         groups = self._replica.state.groups.keys() & found if request.action in DESTRUCTIVE_ACTIONS else set()
         deletes = request.action == "delete"
-        spared = {one for one in groups if await self._task_query.matches_in_part(selector, one, deletes_files=deletes)}
+        spared = {one for one in groups if selector.fits_in_part(self._replica.state.tasks[one], deletes_files=deletes)}
         found, refused_count = [one for one in found if one not in spared], len(spared)
         refused = [
             BatchItem(id=one, problem=problem_of(Conflict("group.partial_match", id=one)))
@@ -101,17 +103,8 @@ class BulkActions:
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
         if action == "retry":
             await self._task_actions.refresh_copies(task_ids)
-        groups = [task_id for task_id in task_ids if task_id in self._replica.state.groups]
-        others = [task_id for task_id in task_ids if task_id not in self._replica.state.groups]
-        outcomes = fan_out(self._replica, others, lambda task_id: [COMMANDS[action](task_id)])
-        refusals = {task_id: refusal async for task_id, refusal in outcomes}
-        for group_id in groups:
-            refusals[group_id] = await _refusal_of(
-                self._task_actions.run_action(action, group_id)
-                if action in ACTIONS
-                else self._task_actions.remove(group_id, data=action == "delete")
-            )
-        return [refusals[task_id] for task_id in task_ids]
+        outcomes = await self._replica.propose_many(list(map(COMMANDS[action], task_ids)), at_once=MAX_IN_FLIGHT)
+        return [by_code(refusal.code)(refusal.detail) if refusal else None for refusal in outcomes]
 
     def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
         """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""
@@ -131,11 +124,10 @@ class BulkActions:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
             change = partial(self._task_actions.edit, patch=request.changes)
-        # A group alone has as many proposals in flight as a node allows.
-        limit, group_limit = asyncio.Semaphore(MAX_AT_ONCE), asyncio.Semaphore()
+        limit = asyncio.Semaphore(MAX_AT_ONCE)
 
         async def attempt(task_id: str) -> AriaClusterError | None:
-            async with group_limit if task_id in self._replica.state.groups else limit:
+            async with limit:
                 return await _refusal_of(change(task_id))
 
         async def run(task_ids: Sequence[str]) -> list[AriaClusterError | None]:

@@ -5,17 +5,19 @@ import html
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import NamedTuple
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.file_selection import selected_numbers
+from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import FileEntry, Task, TaskState
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.system.concurrency import finish_in_thread, holding_thread_slot
+from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.uploads import Documents, numbered_files
 
 FETCH_TIMEOUT_S = 2.0
@@ -26,6 +28,9 @@ MAX_CACHED_BYTES = 100_000_000
 
 MAX_PATHS_CHARS = 20_000_000
 """Limit for all paths of a task. More fit into no response, and would push the other tasks out of the cache."""
+
+MAX_GROUP_FILES = 1_000
+"""The files of a group that are shown. aria2 clients can't ask for pages, and poll every second."""
 
 MAX_TRACKERS_BYTES = 150_000
 """Memory for the trackers that are shown of a torrent: about 500. It may have more than fit into a response."""
@@ -69,6 +74,8 @@ class Contents(NamedTuple):
 
 def has_more_files(task: Task) -> bool:
     """Return whether `TaskContents` knows more about the task's files than its result."""
+    if task.listing:
+        return True
     if not (task.result or task.spec.document or task.linked_document):
         return False
     return task.torrent is not None or _is_cut_off(task) or _offers_files(task)
@@ -84,10 +91,11 @@ def _is_cut_off(task: Task) -> bool:
 
 
 class TaskContents:
-    """Lists the files of tasks from their torrents, with the paths that they have in the best copy."""
+    """Lists the files of tasks from their torrents or listings, with the paths that they have in the best copy."""
 
     def __init__(self, documents: Documents, task_files: TaskFiles) -> None:
         self._documents = documents
+        self._listings = Listings(documents)
         self._task_files = task_files
         self._cache: OrderedDict[str, tuple[object, Contents]] = OrderedDict()
         self._cached_bytes = 0
@@ -120,6 +128,9 @@ class TaskContents:
         return contents
 
     async def _load(self, task: Task, timeout: float) -> Contents:
+        if task.listing:
+            async with asyncio.timeout(timeout):
+                return _measured(await self._first_files(task, task.listing))
         wanted, published = Contents(()), task.files_in()
         if document := task.linked_document if _offers_files(task) else task.torrent:
             convert = _from_torrent if task.torrent else _from_metalink
@@ -130,6 +141,16 @@ class TaskContents:
             async with asyncio.timeout(timeout):
                 published = await self._task_files.published(task)
         return await finish_in_thread(_as_published, task, wanted, published)
+
+    async def _first_files(self, group: Task, listing: StoredListing) -> list[ContentFile]:
+        files: list[ContentFile] = []
+        for index in range(len(listing.pages)):
+            page = await self._listings.page(listing, index)
+            entries = islice((entry for entry in page.values() if not entry.is_dropped), MAX_GROUP_FILES - len(files))
+            files += (ContentFile(f"{group.spec.path}/{entry.path}", entry.size or 0) for entry in entries)
+            if len(files) == MAX_GROUP_FILES:
+                break
+        return files
 
 
 def _from_torrent(task: Task, data: bytes) -> Contents:
@@ -194,11 +215,13 @@ def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) 
         files = [file._replace(path=moved(file.path)) for file in files]
     elif published:
         files = [ContentFile(file.path, file.length) for file in published]
+    return _measured(files, wanted.torrent)
+
+
+def _measured(files: Sequence[ContentFile], torrent: Torrent | None = None) -> Contents:
     if sum(len(file.path) for file in files) > MAX_PATHS_CHARS:
         files = ()
-    trackers = (url for tier in wanted.torrent.trackers for url in tier) if wanted.torrent else ()
+    trackers = (url for tier in torrent.trackers for url in tier) if torrent else ()
     texts = (*(file.path for file in files), *trackers)
     path_bytes = sum(len(html.escape(file.path).encode()) for file in files)
-    return Contents(
-        files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES, path_bytes
-    )
+    return Contents(files, torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES, path_bytes)

@@ -4,8 +4,6 @@ Following the pages shows no task twice and skips none that existed throughout. 
 position that is valid on every node. Other orders change while the client reads, so this node keeps a snapshot of the
 order; the tasks on a page are always current.
 
-A list has one row per group, unless its `Scope` asks for files. Only a search reads the files of groups for such a list.
-
 The indexes for sorting and searching are built on first use, follow the changes of the state, and are dropped when unused.
 They identify a task by its sequence number, which never changes. Long operations run in small chunks, so that they don't
 block the event loop.
@@ -16,11 +14,10 @@ import secrets
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
-from itertools import chain, filterfalse, islice
+from itertools import chain, islice
 from typing import Generic, NamedTuple, TypeVar
 
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedList
 
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Conflict, InvalidInput
@@ -31,15 +28,14 @@ from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.state.api_resources import path_in_group
-from ariacluster_node.state.cluster_state import Change, ClusterState, GroupFiles, TaskList
-from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
+from ariacluster_node.state.cluster_state import Change, ClusterState
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.group_progress import GroupProgress, GroupSpeeds
+from ariacluster_node.tasks.contents import TaskContents
 
 CHUNK_SIZE = 500
 """Tasks indexed before the event loop continues with other work: about 3 ms."""
@@ -49,9 +45,6 @@ SCAN_CHUNK_SIZE = 8_192
 
 KEEP_S = 600.0
 """Seconds to keep an unused index: it takes about 20 MB with 100,000 tasks and slows down each change a little."""
-
-MAX_SORT_INDEXES = 16
-"""Sort indexes kept at a time. Every group can have its own, and each of them looks at every change."""
 
 MAX_SNAPSHOTS = 32
 """Snapshots kept at a time: 0.8 MB each with 100,000 tasks."""
@@ -75,34 +68,9 @@ Key = tuple[str, int] | tuple[int, int]
 K = TypeVar("K", bound=Key)
 
 
-class Scope(NamedTuple):
-    """The tasks that a list chooses from. `parent`: the group that they belong to; empty for none, None for any."""
-
-    parent: str | None
-    with_groups: bool = True
-
-    def has(self, task: Task) -> bool:
-        return self.parent in (None, task.spec.parent) and (self.with_groups or not task.is_group)
-
-    def ids(self, state: ClusterState, task_state: TaskState | None = None) -> "SortedDict[int, str]":
-        """Return the ids by sequence number. For `DOWNLOADS` in any state, they include the groups; `seqs` doesn't."""
-        if self.parent is None:
-            return state.by_state[task_state] if task_state else state.order
-        tasks = (state.groups.get(self.parent) or TaskList()) if self.parent else state.rows
-        return tasks.by_state[task_state] if task_state else tasks.ids
-
-    def seqs(self, state: ClusterState, task_state: TaskState | None = None) -> list[int]:
-        """Return the sequence numbers in ascending order."""
-        found = list(self.ids(state, task_state))
-        if self == DOWNLOADS and not task_state:
-            groups = {group.seq for group in state.all_groups()}
-            return list(filterfalse(groups.__contains__, found))
-        if self == EVERYTHING and task_state:
-            return sorted(found + [group.seq for group in state.all_groups() if group.state is task_state])
-        return found
-
-
-ROWS, DOWNLOADS, EVERYTHING = Scope(""), Scope(None, with_groups=False), Scope(None)
+def _seqs_of(state: ClusterState, task_state: TaskState | None = None) -> Sequence[int]:
+    """Return the ascending sequence numbers of the tasks in a state, by default of all. They follow `state`."""
+    return (state.by_state[task_state] if task_state else state.order).keys()
 
 
 class FileSelector(NamedTuple):
@@ -112,14 +80,7 @@ class FileSelector(NamedTuple):
     min_size: int
     folder: str
 
-    def fits(self, task: Task, files: GroupFiles | None) -> bool:
-        if files:
-            return (
-                task.state in DOWNLOADED
-                and task.size >= self.min_size
-                and self.type in ("", files.file_type)
-                and (not self.folder or files.count_in(self.folder) > 0)
-            )
+    def fits(self, task: Task) -> bool:
         return (
             task.result is not None
             and task.result.total_bytes >= self.min_size
@@ -130,15 +91,19 @@ class FileSelector(NamedTuple):
 
 class NodeSelector(NamedTuple):
     """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there.
-    A group is on all nodes that download or keep files of it."""
+    A group is on the node that runs it, and on its keepers."""
 
     id: str
     folder: str
 
-    def fits(self, task: Task, files: GroupFiles | None) -> bool:
-        if files:
-            return self.id in files.assigned or self.folder in files.kept
+    def fits(self, task: Task) -> bool:
+        if task.listing:
+            return task.assigned_to == self.id or self.keeps(task)
         return folder == self.folder if (folder := _moved_to(task)) else task.node == self.id
+
+    def keeps(self, group: Task) -> bool:
+        copy = group.copy_in(self.folder)
+        return copy is not None and not copy.surplus
 
 
 def _moved_to(task: Task) -> str:
@@ -157,7 +122,6 @@ class TaskSelector(NamedTuple):
     tags: frozenset[tuple[str, str | None]] = frozenset()
     q: str = ""
     files: FileSelector | None = None
-    scope: Scope = ROWS
     name: str = ""
 
     @property
@@ -167,23 +131,32 @@ class TaskSelector(NamedTuple):
 
     @property
     def selects_all(self) -> bool:
-        return self.by_state_only and not (self.states or self.scope.parent)
+        return self.by_state_only and not self.states
 
-    def fits(self, task: Task, state: ClusterState) -> bool:
-        """Return whether the task meets all conditions except `q` and `scope`."""
-        files = state.groups.get(task.id)
+    def fits(self, task: Task) -> bool:
+        """Return whether the task meets all conditions except `q`."""
         return (
             (not self.states or task.state in self.states)
-            and (self.node is None or self.node.fits(task, files))
+            and (self.node is None or self.node.fits(task))
             and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
-            and (self.files is None or self.files.fits(task, files))
+            and (self.files is None or self.files.fits(task))
             and (not self.ids or task.id in self.ids)
-            and (not self.name or self._has_name(task, state))
+            and (not self.name or self.name == name_of(task))
         )
 
-    def _has_name(self, task: Task, state: ClusterState) -> bool:
-        group = state.tasks.get(task.spec.parent)
-        return self.name == (path_in_group(task, group) if group else name_of(task))
+    def fits_in_part(self, task: Task, *, deletes_files: bool) -> bool:
+        """Return whether a matching task is a group whose finished files the user may not have meant.
+
+        One dead link is enough to make a group `failed`, and a node may run a group that only others keep.
+        """
+        if not task.listing:
+            return False
+        if self.node and not self.node.keeps(task):
+            return True
+        if not all(word in search_text(task) for word in self.q.split()):  # the search has only found a file
+            return True
+        may_have_files = task.attempt > 0 and task.state not in DOWNLOADED
+        return deletes_files and may_have_files and bool(self.states) and TaskState.COMPLETED not in self.states
 
 
 class Page(NamedTuple):
@@ -219,12 +192,14 @@ class TaskQuery:
         task_actions: TaskActions,
         node_actions: NodeActions,
         task_index: "TaskIndex",
+        contents: TaskContents,
         clock: Clock,
     ) -> None:
         self._replica = replica
         self._task_actions = task_actions
         self._node_actions = node_actions
         self._task_index = task_index
+        self._contents = contents
         self._clock = clock
         self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
         self._cache: dict[tuple[TaskSelector, str], CachedResult] = {}
@@ -239,18 +214,8 @@ class TaskQuery:
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_parse_words(request.q),
             files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
-            scope=self._scope(request),
             name=request.name,
         )
-
-    def _scope(self, request: TaskFilter) -> Scope:
-        if request.group == "*":
-            return DOWNLOADS
-        if not request.group:
-            return EVERYTHING if request.ids or request.name else ROWS
-        if not (group := self._task_actions.find(request.group)).is_group:
-            raise InvalidInput("group.no_group", id=group.id, field="group")
-        return Scope(group.id)
 
     def _file_selector(self, request: TaskFilter) -> FileSelector:
         if request.file_type not in ("", *FILE_TYPES):
@@ -264,25 +229,6 @@ class TaskQuery:
         """Return the ids of all matching tasks in order of submission."""
         order = self._replica.state.order
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
-
-    async def matches_in_part(self, selector: TaskSelector, task_id: str, *, deletes_files: bool) -> bool:
-        """Return whether a matching task is a group that is only found because of some of its files.
-
-        `deletes_files`: its finished files must have a selected status, too. One dead link is enough to make a group `failed`.
-        """
-        state = self._replica.state
-        if not ((group := state.tasks.get(task_id)) and (files := state.groups.get(task_id))):
-            return False
-        unselected = [one for one in DOWNLOADED if selector.states and one not in selector.states]
-        if deletes_files and any(files.by_state[one] for one in unselected):
-            return True
-        folders = (one.folder for one in (selector.node, selector.files) if one and one.folder)
-        if any(files.kept.get(folder) != len(files.ids) for folder in folders):
-            return True
-        if all(word in search_text(group) for word in selector.q.split()):
-            return False
-        seqs = list(files.ids)
-        return await self._filter(TaskSelector(q=selector.q, scope=Scope(task_id)), seqs) != seqs
 
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
         """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
@@ -316,8 +262,8 @@ class TaskQuery:
         backwards = sort.startswith("-")
         state = self._replica.state
         seqs: Sequence[int]
-        if selector.by_state_only and len(selector.states) < 2 and (selector.states or selector.scope != DOWNLOADS):
-            seqs = selector.scope.ids(state, *selector.states).keys()
+        if selector.by_state_only and len(selector.states) < 2:
+            seqs = _seqs_of(state, *selector.states)
         else:
             seqs = await self._seqs(selector, "created")
         total = len(seqs)
@@ -362,7 +308,7 @@ class TaskQuery:
         longer match."""
         state = self._replica.state
         tasks = ((place, state.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := state.order.get(seq)))
-        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task, state)), limit))
+        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
         resources = fitting(self._task_actions.resources(chosen.values()))
         is_full = len(resources) < len(chosen) or len(resources) == limit
         return resources, list(chosen)[len(resources) - 1] + 1 if is_full else len(seqs)
@@ -374,7 +320,7 @@ class TaskQuery:
         modified."""
         if selector.ids and sort == "created":
             tasks = self._replica.state.tasks
-            chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) and selector.scope.has(task)}
+            chosen = {task.seq for i in selector.ids if (task := tasks.get(i))}
             return array("Q", await self._filter(selector, sorted(chosen)))
         cache_key, now = (selector, sort), self._clock.monotonic()
         cached = self._cache.get(cache_key)
@@ -383,9 +329,9 @@ class TaskQuery:
             return cached.seqs
         version = self._task_index.version
         if sort == "created" and selector.states:
-            seqs = sorted(chain.from_iterable(selector.scope.seqs(self._replica.state, one) for one in selector.states))
+            seqs = sorted(chain.from_iterable(_seqs_of(self._replica.state, one) for one in selector.states))
         else:
-            seqs = await self._task_index.sorted_by(sort.removeprefix("-"), selector.scope)
+            seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
         if sort.startswith("-"):
             seqs.reverse()
         found = array("Q", await self._filter(selector, seqs))
@@ -401,29 +347,25 @@ class TaskQuery:
         if selector.by_state_only and not selector.states:
             return seqs
         texts = await self._task_index.search_texts() if selector.q else {}
-        groups = (
-            await self._groups_with_file(selector.q, texts)
-            if selector.q and selector.scope in (ROWS, EVERYTHING)
-            else set()
-        )
+        groups = await self._groups_with_file(selector.q) if selector.q else set()
         found: list[int] = []
         for chunk in _chunks(seqs, SCAN_CHUNK_SIZE):
             matches = _search(selector.q, chunk, texts)
-            found += self._filter_chunk(
-                selector, list(filter(groups.union(matches).__contains__, chunk)) if groups else matches
-            )
+            if groups:
+                matches = list(filter(groups.union(matches).__contains__, chunk))
+            found += self._filter_chunk(selector, matches)
             await asyncio.sleep(0)
         return found
 
-    async def _groups_with_file(self, words: str, texts: dict[int, str]) -> set[int]:
-        """Return the sequence numbers of the groups in which a search finds a file."""
-        found = set()
-        for group in self._replica.state.all_groups():
-            for chunk in _chunks(Scope(group.id).seqs(self._replica.state), SCAN_CHUNK_SIZE):
-                await asyncio.sleep(0)
-                if _search(words, chunk, texts):
-                    found.add(group.seq)
-                    break
+    async def _groups_with_file(self, words: str) -> set[int]:
+        """Return the sequence numbers of the groups in which a search finds one of the first files, as in a torrent."""
+        state, found = self._replica.state, set()
+        for group in [state.tasks[task_id] for task_id in state.groups]:
+            contents = await self._contents.read(group)
+            paths = {place: file.path.casefold() for place, file in enumerate(contents.files if contents else ())}
+            if _search(words, list(paths), paths):
+                found.add(group.seq)
+            await asyncio.sleep(0)
         return found
 
     def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int]) -> Sequence[int]:
@@ -435,11 +377,11 @@ class TaskQuery:
         if selector.states:
             tasks = [task for task in tasks if task.state in selector.states]
         if selector.node:
-            tasks = [task for task in tasks if selector.node.fits(task, state.groups.get(task.id))]
+            tasks = [task for task in tasks if selector.node.fits(task)]
         return [
             task.seq
             for task in tasks
-            if not (selector.tags or selector.ids or selector.files or selector.name) or selector.fits(task, state)
+            if not (selector.tags or selector.ids or selector.files or selector.name) or selector.fits(task)
         ]
 
 
@@ -481,12 +423,8 @@ def _parse_cursor(cursor: str | None) -> int | None:
 # -- indexes ------------------------------------------------------------------------------------------------------
 
 
-def _full_name(task: Task) -> str:
-    return f"{task.spec.dir}/{name_of(task)}" if task.spec.parent else name_of(task)
-
-
 def _name_key(task: Task) -> Key:
-    return (_full_name(task).casefold(), task.seq)
+    return (name_of(task).casefold(), task.seq)
 
 
 def _size_key(task: Task) -> Key:
@@ -523,16 +461,15 @@ SORT_KEYS: dict[str, Callable[[Task], Key]] = {
 def search_text(task: Task) -> str:
     """Return the case-folded text that a search looks through, without passwords."""
     paths = (file.path for file in task.result.files) if task.result and task.result.file_count > 1 else ()
-    return "\n".join((_full_name(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
+    return "\n".join((name_of(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
 
 
 class LazyIndex:
-    """An index over the tasks of a scope that follows changes. Tasks that change while it is being built and haven't been
+    """An index over the tasks that follows changes. Tasks that change while it is being built and haven't been
     read yet are read later in their current version."""
 
-    def __init__(self, replica: Replica, clock: Clock, scope: Scope = EVERYTHING) -> None:
+    def __init__(self, replica: Replica, clock: Clock) -> None:
         self._replica = replica
-        self._scope = scope
         self._clock = clock
         self._building = asyncio.Lock()
         self._generation = 0  # number of times the state was replaced
@@ -559,7 +496,7 @@ class LazyIndex:
 
     async def _build(self) -> None:
         generation, state = self._generation, self._replica.state
-        for chunk in _chunks(self._scope.seqs(state), CHUNK_SIZE):
+        for chunk in _chunks(list(state.order), CHUNK_SIZE):
             for seq in chunk:
                 if (task_id := state.order.get(seq)) is not None:
                     self.read(state.tasks[task_id])
@@ -593,10 +530,9 @@ class SortIndex(LazyIndex, Generic[K]):
         clock: Clock,
         key: Callable[[Task], K],
         condition: Callable[[Task], bool] = lambda task: True,
-        scope: Scope = DOWNLOADS,
     ) -> None:
-        super().__init__(replica, clock, scope)
-        self._condition: Callable[[Task], bool] = lambda task: scope.has(task) and condition(task)
+        super().__init__(replica, clock)
+        self._condition = condition
         self._key = key
         self._sorted: SortedList[K] = SortedList()
 
@@ -660,22 +596,23 @@ class SearchIndex(LazyIndex):
 class TaskIndex:
     """Sort and search indexes of this node's copy of the state."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, speeds: GroupSpeeds, clock: Clock) -> None:
-        self._speeds = speeds
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._clock = clock
-        self._orders: dict[tuple[Scope, str], SortIndex[Key]] = {}
-        """The least recently used first."""
+        self._orders: dict[str, SortIndex[Key]] = {}
         self._folders = folders_of(replica.state.members)
         self._search = SearchIndex(replica, clock)
         self.version = 0
         """Increases with every change of the state."""
         replica.watch(self._on_applied)
 
-    async def sorted_by(self, sort: str, scope: Scope = ROWS) -> list[int]:
+    async def sorted_by(self, sort: str) -> list[int]:
         """Return all sequence numbers sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
-        seqs = partial(scope.seqs, self._replica.state)
+
+        def seqs(task_state: TaskState | None = None) -> list[int]:
+            return list(_seqs_of(self._replica.state, task_state))
+
         match sort:
             case "created":
                 return seqs()
@@ -684,17 +621,15 @@ class TaskIndex:
             case "active":
                 return await _sorted_by_value(seqs(), {}, seqs(TaskState.DELIVERING) + seqs(TaskState.DOWNLOADING))
             case "speed":
-                speeds = {seq: speed for seq, (speed, _) in self._running(scope).items() if speed}
+                speeds = {seq: speed for seq, (speed, _) in self._running().items() if speed}
                 return await _sorted_by_value(seqs(), speeds, ())
             case "progress":
-                shares = {seq: share for seq, (_, share) in self._running(scope).items() if share}
+                shares = {seq: share for seq, (_, share) in self._running().items() if share}
                 return await _sorted_by_value(seqs(), shares, seqs(TaskState.DELIVERING) + seqs(TaskState.COMPLETED))
         key = self._node_key if sort == "node" else SORT_KEYS[sort]
-        order = self._orders.pop((scope, sort), None) or SortIndex(self._replica, self._clock, key, scope=scope)
-        self._orders[scope, sort] = order
-        if len(self._orders) > MAX_SORT_INDEXES:
-            del self._orders[next(iter(self._orders))]
-        return await order.seqs()
+        if sort not in self._orders:
+            self._orders[sort] = SortIndex(self._replica, self._clock, key)
+        return await self._orders[sort].seqs()
 
     async def search_texts(self) -> dict[int, str]:
         """Return the search texts by sequence number. The dict follows the state while it is read, so a task may be
@@ -702,21 +637,16 @@ class TaskIndex:
         await self._search.ready()
         return self._search.by_seq
 
-    def _running(self, scope: Scope) -> dict[int, tuple[int, float]]:
-        """Return speed and completed share of the tasks that nodes report, and of unfinished groups."""
-        state = self._replica.state
-        tasks, totals = state.tasks, GroupProgress(state, self._node_status, self._speeds)
-        groups = {
-            one.seq: totals.of(one) for one in state.all_groups() if scope.has(one) and one.state not in DOWNLOADED
-        }
-        return {seq: (one.download_speed, one.progress / 100) for seq, one in groups.items()} | {
+    def _running(self) -> dict[int, tuple[int, float]]:
+        """Return speed and completed share of the tasks that nodes report."""
+        tasks = self._replica.state.tasks
+        return {
             task.seq: (progress.speed if task.state is TaskState.DOWNLOADING else 0, progress.completed / total)
             for node, (report, _) in self._node_status.reports().items()
             for task_id, progress in report.tasks.items()
             if (task := tasks.get(task_id)) is not None
             and (task.node, task.attempt) == (node, progress.attempt)
             and task.result is None
-            and scope.has(task)
             and (total := progress.total or task.size or 1)
         }
 
@@ -726,13 +656,11 @@ class TaskIndex:
         members_changed = applied is None or applied.members_changed
         if members_changed:
             self._folders = folders_of(self._replica.state.members)
-        for (_, sort), order in self._orders.items():
+        for sort, order in self._orders.items():
             order.follow(None if members_changed and sort == "node" else applied)
 
     def _node_key(self, task: Task) -> Key:
         node = folder.members[0].id if (folder := self._folders.get(_moved_to(task))) else task.node
-        if task.is_group and task.state in DOWNLOADED:
-            node = next((self._folders[one].members[0].id for one in target_folders(task, self._folders)), None)
         return _section_key("" if task.state is TaskState.PENDING else node or "", task)
 
 

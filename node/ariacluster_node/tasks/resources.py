@@ -1,28 +1,31 @@
-"""Describe tasks and groups for the API, with their live progress and the reason why they wait."""
+"""Describe tasks for the API, with their live progress and the reason why they wait."""
 
 from typing import Any
 
 from msgspec.structs import replace
 
-from ariacluster.domain.task import DOWNLOADED, GroupSpec, Task, TaskState, name_of
-from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import GroupResource, NamedId, ResultResource, TaskResource, TransferResource
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Checkpoint, GroupSpec, Task, TaskState
+from ariacluster.messages import message
+from ariacluster.protocol.resources import GroupResource, NamedId, TaskResource, TransferResource
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import path_in_group, task_resource
-from ariacluster_node.state.group_commands import has_all_tasks
+from ariacluster_node.state.api_resources import task_resource
+from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.status_report import Progress
-from ariacluster_node.tasks.group_progress import ALMOST_DONE, GroupProgress, GroupSpeeds
+
+ALMOST_DONE = 99.99
+"""The most percent that a group shows while files are missing."""
 
 
 class TaskResources:
     """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, speeds: GroupSpeeds, now: int) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, now: int) -> None:
         self._replica = replica
         self._node_status = node_status
         self._now = now
@@ -30,53 +33,41 @@ class TaskResources:
         self._names = {one: member.name for member in state.members.values() for one in member.references}
         self._candidates = decisions.candidates(state, node_status.views())
         self._copies = CopyResources(state, self._candidates, now)
-        self._groups = GroupProgress(state, node_status, speeds)
+        self._folders = folders_of(state.members)
 
     def describe(self, task: Task) -> TaskResource:
         progress = self._node_status.last_progress(task)
         reason, fields = self._copies.describe(task)
         if task.spec.group:
-            fields = self._group_fields(task, task.spec.group) | fields
+            fields["group"] = group = self._group(task, task.spec.group, progress)
             if task.state is TaskState.DELIVERING:
                 fields |= _delivery_progress(task, fields["transfers"])
-            reason = reason or self._group_reason(task, fields["download_speed"])
-            fields["error_message"] = to_text(reason) if task.state is TaskState.FAILED else None
-        else:
-            reason = reason or self._reason(task, progress)
-        if group := self._state.tasks.get(task.spec.parent):
-            fields |= {"parent": NamedId(group.id, name_of(group)), "name": path_in_group(task, group)}
+            elif task.result is None:
+                fields |= _download_progress(task, group, progress)
         if task.id in self._replica.unsynced:
             fields["unsynced"] = True
+        reason = reason or self._reason(task, progress)
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
 
-    def _group_fields(self, group: Task, spec: GroupSpec) -> dict[str, Any]:
-        files, fields = self._state.groups[group.id], self._groups.of(group)._asdict()
-        fields["group"] = GroupResource(
-            file_count=len(files.ids),
-            files_by_status={state.value: count for state, count in files.states.items() if count},
-            unsized_count=fields.pop("unsized_count"),
+    def _group(self, task: Task, spec: GroupSpec, progress: Progress | None) -> GroupResource:
+        file_count = task.result.file_count if task.result else spec.listing.file_count
+        counts: Progress | Checkpoint = task.checkpoint or Checkpoint(0)
+        if progress and (progress.completed_files or progress.failed_files):
+            counts = progress
+        completed = file_count if task.result else min(counts.completed_files, file_count)
+        failed = min(counts.failed_files, file_count - completed)
+        by_status = {"completed": completed, "failed": failed, "pending": file_count - completed - failed}
+        return GroupResource(
+            file_count=file_count,
+            files_by_status={status: count for status, count in by_status.items() if count},
+            keepers=[NamedId(node.id, node.name) for node in keeping_nodes(task, self._folders)],
+            unsized_count=0 if task.result else spec.listing.unsized_count,
             source=spec.source,
             revision=spec.revision,
             include=list(spec.include),
             exclude=list(spec.exclude),
         )
-        fields["attempt"] = 0  # the group's own number only fences off older requests
-        if group.state in DOWNLOADED:
-            fields["result"] = ResultResource(total_bytes=group.size, file_count=len(files.ids))
-            fields["file_type"] = files.file_type
-        return fields
-
-    def _group_reason(self, group: Task, speed: int) -> str:
-        """Explain a group that makes no progress by the oldest file that is in its state."""
-        files = self._state.groups[group.id]
-        task = self._state.tasks.get(files.first(group.state) or files.first(TaskState.QUEUED))
-        if task is None or speed or task.result or not has_all_tasks(group, files):
-            return group.reason
-        reason = self._reason(task, self._node_status.last_progress(task))
-        if group.state is TaskState.FAILED:
-            return message("group.failed_file", summary=group.reason, path=path_in_group(task, group), reason=reason)
-        return "" if task.assigned_to and reason == task.reason else reason  # that only says why its node was chosen
 
     def _reason(self, task: Task, progress: Progress | None) -> str:
         """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
@@ -95,12 +86,27 @@ class TaskResources:
         return task.reason
 
 
+def keeping_nodes(group: Task, folders: Folders) -> list[Member]:
+    """Return one node for each download folder that keeps the group."""
+    return [folders[folder].node_for(group) for folder in keeping_folders(group, folders)]
+
+
+def _download_progress(task: Task, group: GroupResource, progress: Progress | None) -> dict[str, Any]:
+    """Return the progress of a group. Its finished files count between two attempts, too."""
+    done = (progress or task.checkpoint or Checkpoint(0)).completed
+    total = max(done, task.size, progress.total if progress else 0)
+    share = done / max(1, total)
+    if group.unsized_count:  # the known bytes would fill the bar long before the end
+        share = group.files_by_status.get("completed", 0) / max(1, group.file_count)
+    return {"progress": min(ALMOST_DONE, round(100 * share, 2)), "completed_bytes": done, "total_bytes": total}
+
+
 def _delivery_progress(group: Task, transfers: list[TransferResource]) -> dict[str, Any]:
     """Return the average progress of the receiving nodes. Blocked ones count only if there are no others."""
     shown = [one for one in transfers if not one.reason] or transfers
-    done = sum(one.completed_bytes for one in shown) // len(shown) if shown else group.size
+    done = sum(one.completed_bytes for one in shown) // len(shown) if shown else size_of(group)
     return {
-        "progress": min(ALMOST_DONE, round(100 * done / max(1, group.size), 2)),
+        "progress": min(ALMOST_DONE, round(100 * done / max(1, size_of(group)), 2)),
         "completed_bytes": done,
         "download_speed": sum(one.speed for one in shown) // max(1, len(shown)),
     }

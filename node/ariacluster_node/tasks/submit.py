@@ -16,6 +16,7 @@ from msgspec import UNSET
 
 from ariacluster.credential_detection import (
     check_inherited,
+    has_same_route,
     restore_headers,
     with_links,
     with_login,
@@ -26,6 +27,7 @@ from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
     InvalidInput,
+    InvalidTransition,
     PayloadTooLarge,
     TaskExists,
     TaskNotFound,
@@ -176,8 +178,6 @@ class Submissions:
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self.patched(task, patch, login)
-            if task.spec.parent:
-                _check_unchanged(task.spec, spec, ("deliver_to", "copies"), "group.file_field")
             if spelled := paths or _valid_paths(task.spec, spec):
                 spec = msgspec.structs.replace(spec, client_paths=spelled)
                 task_validation.validate_size(spec)
@@ -192,7 +192,9 @@ class Submissions:
 
     async def refresh_copies(self, task_ids: Iterable[str]) -> None:
         """Have the files of the first of these tasks checked, so that the table knows if a user has deleted them."""
-        tasks = (task for task in map(self._replica.state.tasks.get, task_ids) if task and task.result)
+        tasks = (
+            task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.listing)
+        )
         if self.check_copies and (checks := list(map(self.check_copies, islice(tasks, MAX_REFRESHED)))):
             await asyncio.gather(*checks)
 
@@ -210,6 +212,7 @@ class Submissions:
 
     async def relink(self, task: Task, request: RelinkRequest) -> None:
         """Give a task another link to the same file. Without new headers it keeps those that the link's server may get."""
+        refuse_group(task)
         urls, headers = task_validation.validate_links(urls_of(request), request.headers, task.spec)
         # The links may come from `request_of`, so only those that the task doesn't have count as entered.
         known = self.request_of(task).urls
@@ -228,6 +231,7 @@ class Submissions:
     async def trust(self, task: Task, request: TrustRequest) -> None:
         """Retry a failed task with a new login, which the hosts of the request get, too."""
         protocols = {"ftp" if url.lower().startswith(("ftp:", "sftp:")) else "http" for url in task.spec.urls}
+        protocols = protocols or {"ftp", "http"}  # a named list may have any links
         given = {"user": request.user, "passwd": request.password}
         login = {f"{one}-{name}": value for one in sorted(protocols) for name, value in given.items() if value}
         if not (login or request.headers):
@@ -237,7 +241,10 @@ class Submissions:
         def command() -> Retry:
             current = self._replica.state.tasks.get(task.id, task)
             spec = with_trusted_hosts(self.request_of(current), request.hosts, entered)
-            task_validation.check_before_download(task.id, spec)
+            _check_route(self.request_of(current), spec)
+            task_validation.check_before_download(
+                task.id, msgspec.structs.replace(spec, urls=spec.urls or (PLACEHOLDER,))
+            )
             task_validation.validate_size(spec)
             return Retry(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
 
@@ -361,18 +368,13 @@ class Submissions:
             options["deliver_to"] = resolve_here(patch.deliver_to, self._local_node.member)
         spec = task_validation.validate_task(
             urls=[PLACEHOLDER] if old.document or not old.urls else old.urls,
-            listed=old.listed,
             now=self._clock.now(),
             **options,
         )
         if old.document is not None and spec.out is not None:
             raise InvalidInput("input.own_names", field="out")
-        if task.is_group:
-            _check_unchanged(old, spec, ("dir", "out", "checksum"), "group.fixed_field")
-            if old.deliver_to and not spec.deliver_to:
-                raise InvalidInput("group.no_target", field="deliver_to")
-        elif old.parent:
-            _check_unchanged(old, spec, ("dir", "out") if old.listed else ("dir",), "group.file_field")
+        if task.listing:
+            _check_group_edit(old, spec)
         if spec.node != old.node:
             check_pin(spec.node, self._replica.state.members.values())
         if spec.deliver_to != old.deliver_to:
@@ -383,7 +385,6 @@ class Submissions:
             document=old.document,
             from_rpc=old.from_rpc,
             group=old.group,
-            parent=old.parent,
         )
         entered = TaskSpec(
             urls=(f"//{login}@",),
@@ -423,10 +424,25 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
         raise _too_large(field)
 
 
-def _check_unchanged(old: TaskSpec, new: TaskSpec, names: Iterable[str], text: str) -> None:
-    for name in names:
+def refuse_group(task: Task) -> None:
+    """Raise `InvalidTransition` for a group, because the action is about a single link."""
+    if task.listing:
+        raise InvalidTransition("group.is_group", id=task.id)
+
+
+def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:
+    for name in ("dir", "out", "checksum"):
         if getattr(old, name) != getattr(new, name):
-            raise InvalidInput(text, name=name, field=name)
+            raise InvalidInput("group.fixed_field", name=name, field=name)
+    if old.deliver_to and not new.deliver_to:
+        raise InvalidInput("group.no_target", field="deliver_to")
+    _check_route(old, new)
+
+
+def _check_route(old: TaskSpec, new: TaskSpec) -> None:
+    """Refuse another proxy or further trusted hosts for a group whose listing has secrets: nobody can enter those again."""
+    if old.group and old.group.listing.has_secrets and not has_same_route(old, new):
+        raise InvalidInput("group.fixed_route", field="options")
 
 
 def _valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:

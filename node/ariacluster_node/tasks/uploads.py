@@ -1,4 +1,4 @@
-"""Torrent and Metalink documents: uploaded ones, and those that links have led to.
+"""Documents: torrents and Metalinks that were uploaded or that links have led to, and the pages of listings.
 
 An upload is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
 state refers to, so that any node can run the task, and deletes those that have been unused for a while.
@@ -87,17 +87,26 @@ class Documents:
         await self._replicate(document.digest, file.data)
         return document
 
+    async def store(self, data: bytes) -> str:
+        """Store the page of a listing on a majority of the voters, and return its digest. Raises `NoQuorum`."""
+        if len(data) > MAX_DOCUMENT:
+            raise InvalidInput("listing.too_large")
+        digest = await finish_in_thread(digest_of, data)
+        await self._store_local(digest, data)
+        await self._replicate(digest, data)
+        return digest
+
     async def size_of(self, document: Document, options: Mapping[str, str], *, is_strict: bool) -> int:
         """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
         option, `Unavailable` if the document can't be fetched now."""
         async with holding_thread_slot():  # first, or each waiting request would have the document in memory
-            data = await self._data_of(document)
+            data = await self.data_of(document.digest)
             return (await finish_in_thread(_read, document.kind, data, options, is_strict)).size
 
     async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
         """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
         try:
-            data = await self._data_of(document)
+            data = await self.data_of(document.digest)
         except Unavailable:
             raise NotFound("failure.no_document") from None
         return await asyncio.to_thread(file_of, document.kind, data, options)
@@ -106,7 +115,7 @@ class Documents:
         """Return a task for each download that aria2 makes of an uploaded Metalink. `options`: those of `spec`, decrypted."""
         assert spec.document is not None
         async with holding_thread_slot():
-            parts = await finish_in_thread(_split, spec.document, await self._data_of(spec.document), options)
+            parts = await finish_in_thread(_split, spec.document, await self.data_of(spec.document.digest), options)
         if len(parts) > MAX_PARTS:
             return [spec]
         return [
@@ -114,10 +123,11 @@ class Documents:
             for selection, document in parts.items()
         ]
 
-    async def _data_of(self, document: Document) -> bytes:
-        await self.ensure_local(document.digest)
+    async def data_of(self, digest: str) -> bytes:
+        """Return a document, from another node if necessary. Raises `Unavailable` if none can send it now."""
+        await self.ensure_local(digest)
         try:
-            return await self.read(document.digest)
+            return await self.read(digest)
         except NotFound as error:  # it was damaged on disk, and is being fetched again
             raise Unavailable("document.try_again", error=error.message) from None
 
@@ -215,8 +225,7 @@ class Documents:
         needed: set[str] = set()
         for number, task_id in enumerate(list(self._replica.state.order.values()), 1):
             task = self._replica.state.tasks.get(task_id)
-            if task is not None and task.document is not None:
-                needed.add(task.document.digest)
+            needed.update(_digests_of(task))
             if number % CHUNK_SIZE == 0:
                 await asyncio.sleep(0)
         return needed
@@ -244,8 +253,16 @@ class Documents:
             self._wake()
 
     def _is_missing(self, task: Task | None) -> bool:
-        document = task.document if task else None
-        return document is not None and self._local is not None and document.digest not in self._local
+        return not (self._local or set()).issuperset(_digests_of(task))
+
+
+def _digests_of(task: Task | None) -> tuple[str, ...]:
+    """Return the digests of the documents that the task needs."""
+    if task is None:
+        return ()
+    if task.listing:
+        return task.listing.pages
+    return (task.document.digest,) if task.document else ()
 
 
 def _decode(kind: str, text: str) -> bytes:

@@ -174,7 +174,7 @@ class Aria2State:
             in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
-            listed=spec.listed,
+            group=msgspec.structs.replace(task, spec=spec) if task.listing else None,
             connections=task.connections,
             local_servers=self._local_servers(task),
             size=task.size,

@@ -24,8 +24,6 @@ MAX_LISTED_BYTES = 12 * 1024
 """Limit for the paths in a result, in bytes. With those of its copy, a command must fit into one log entry, or the
 task could never end."""
 
-MAX_HUB_HTTP_BYTES = 50 * 10**9
-"""Hugging Face's own client doesn't try HTTP for a larger file. Some of them work, and others get status 400."""
 
 Outcome = list[Command] | AriaClusterError
 """Result of an action: commands for the state, or the error that stopped it."""
@@ -83,22 +81,11 @@ def download_failed(task: Task, download: Download) -> Fail:
     return attempt_failed(
         task,
         download.error_code,
-        _with_advice(task, download.error_code, reason),
+        reason,
         kind=download.error_kind or cause.kind,
         retry_after=download.retry_after,
         fetched=download.completed,
     )
-
-
-def _with_advice(task: Task, code: int, reason: str) -> str:
-    """Add the likely cause to the error of a listed file."""
-    if (listed := task.spec.listed) is None:
-        return reason
-    if code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.NOT_FOUND):
-        return message("failure.sync", error=reason, id=task.spec.parent)
-    if (listed.size or 0) > MAX_HUB_HTTP_BYTES and retry.details_of(reason).get("status") == "400":
-        return message("failure.hub_size", error=reason)
-    return reason
 
 
 def attempt_completed(task: Task, receipt: Receipt, download: Download | None = None) -> Complete:

@@ -28,7 +28,10 @@ class Checkpoints:
 
     async def save(self, downloads: Mapping[str, Download], plan: Sequence[Action], now: float) -> None:
         """Record the downloads that the plan is about to end, and those that are due at `now` (monotonic, s)."""
-        self._due = {gid: self._due.get(gid, now + FIRST_AFTER_S) for gid, one in downloads.items() if one.completed}
+        begun = (
+            gid for gid, known in downloads.items() if known.completed or known.completed_files or known.failed_files
+        )
+        self._due = {gid: self._due.get(gid, now + FIRST_AFTER_S) for gid in begun}
         ending = {task_of(action) for action in plan if isinstance(action, RemoveDownload | ReportFailed)}
         # A standalone node would have to hand over every task that merely runs.
         due = [gid for gid, at in self._due.items() if gid in ending or (at <= now and not self._replica.standalone)]
@@ -44,5 +47,5 @@ class Checkpoints:
         if task is None or download.page or task.progress_node != me:
             return None
         pieces = bytes.fromhex(download.pieces) if len(download.pieces) <= 2 * MAX_BITFIELD_BYTES else b""
-        checkpoint = Checkpoint(download.completed, pieces)
+        checkpoint = Checkpoint(download.completed, pieces, download.completed_files, download.failed_files)
         return None if checkpoint == task.checkpoint else SetCheckpoint(task.id, me, checkpoint, download.total)

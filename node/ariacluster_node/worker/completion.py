@@ -138,9 +138,7 @@ class Completion:
         members = self._replica.state.members
         me = members.get(self._replica.node_id)
         stays = not task.spec.deliver_to or (me is not None and me.folder in target_folders(task, folders_of(members)))
-        return naming_of(
-            task, self._replica.state.tasks.get(task.spec.parent), is_destination=stays, is_temporary=not stays
-        )
+        return naming_of(task, is_destination=stays, is_temporary=not stays)
 
     def _seeds(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
@@ -167,7 +165,7 @@ class Completion:
         download = self._aria2.downloads.get(task.id)
         is_small = download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec)
         # A seed may have to be copied, and a file that is overwritten may have to be read.
-        if is_small and not (self._seeds(task) or self._naming(task).may_replace):
+        if is_small and not (self._seeds(task) or self._naming(task).overwrites):
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))

@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FailureKind, Result, Task, TaskState
+from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
+from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
@@ -36,8 +37,8 @@ from ariacluster_node.worker.reconcile import (
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
-    ReportDryRun,
     ReportFailed,
+    ReportResult,
     ReportStarted,
     ReportTransferred,
     StartTransfer,
@@ -85,7 +86,7 @@ class ActionRunner:
             ReportTransferred: self._report_transferred,
             ReportStarted: self._report_started,
             FollowDocument: self._follow_documents,
-            ReportDryRun: self._report_dry_runs,
+            ReportResult: self._report_results,
             PublishFiles: self._completion.publish,
             ReportCompleted: self._completion.report,
             ReportFailed: self._report_failed,
@@ -199,7 +200,7 @@ class ActionRunner:
 
     async def _current_file_name(self, task: Task) -> str | None:
         """Return the name of the partial file. With a new link or name, aria2 would start a second file."""
-        if not is_one_file(task.spec):
+        if task.listing or not is_one_file(task.spec):
             return None
         return await self._storage.current_file_name(task.id)
 
@@ -235,7 +236,11 @@ class ActionRunner:
 
     def _withdraw_too_large(self, actions: Sequence[ReportStarted]) -> dict[str, list[Command]]:
         """Give new tasks back whose files don't fit beside those of the others. The leader did not know their sizes."""
-        new = [(task, size) for task, size in actions if size and not task.size and task.id not in self._resumed]
+        new = [
+            (task, size)
+            for task, size in actions
+            if size and not (task.size or task.listing or task.id in self._resumed)
+        ]
         if not new or not self._health.free:
             return {}
         state, me = self._replica.state, self._replica.node_id
@@ -274,10 +279,10 @@ class ActionRunner:
         withdrawn = self._withdraw_too_large([ReportStarted(replace(task, size=0), size)]).get(task.id, [])
         return [*started, RecordDocument(task.id, task.attempt, document, metadata, size), *withdrawn]
 
-    async def _report_dry_runs(self, actions: Sequence[ReportDryRun]) -> list[Outcome]:
+    async def _report_results(self, actions: Sequence[ReportResult]) -> list[Outcome]:
         return [
-            [Start(task.id, task.attempt), Complete(task.id, task.attempt, Result(total_bytes=size, file_count=0))]
-            for task, size in actions
+            [Start(task.id, task.attempt), Complete(task.id, task.attempt, result, files_hash=files_hash(task.spec))]
+            for task, result in actions
         ]
 
     # -- hand-off -------------------------------------------------------------------------------------------------
@@ -288,7 +293,7 @@ class ActionRunner:
     def _start_transfer(self, task: Task) -> list[Command]:
         if task.source:
             return self._start_reuse(task)
-        if task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
+        if task.spec.urls and task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
             answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
                 return []

@@ -14,7 +14,7 @@ from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.name_conflicts import FILE_EXISTS
 from ariacluster.domain.option_changes import start_options
-from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
+from ariacluster.domain.task import DOWNLOADED, Result, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download, FetchedDocument
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key
@@ -27,7 +27,7 @@ def content_hash(spec: TaskSpec) -> int:
     # A new link leads to the same file, but not to the same page.
     links = spec.urls if KEEP_PAGE in spec.options else ()
     # On the disk, 0 stands for no hash.
-    return short_hash((spec.checksum, spec.listed, sorted(options.items()), *links)) + 1
+    return short_hash((spec.checksum, sorted(options.items()), *links)) + 1
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,11 +87,11 @@ class FollowDocument(NamedTuple):
     fetched: FetchedDocument
 
 
-class ReportDryRun(NamedTuple):
-    """Complete a task that asks for no file. `size`: the bytes that the server has."""
+class ReportResult(NamedTuple):
+    """Complete a task that has nothing left to publish: a group, or a dry run."""
 
     task: Task
-    size: int
+    result: Result
 
 
 class PublishFiles(NamedTuple):
@@ -129,7 +129,7 @@ Action = (
     | ReportTransferred
     | ReportStarted
     | FollowDocument
-    | ReportDryRun
+    | ReportResult
     | PublishFiles
     | ReportCompleted
     | ReportFailed
@@ -261,12 +261,16 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
         case "paused" if download.fetched:
             yield FollowDocument(task, download.fetched)
         case "complete" if download.is_dry:
-            yield ReportDryRun(task, download.total)
+            yield ReportResult(task, Result(total_bytes=download.total, file_count=0))
+        case "complete" if download.result:
+            yield ReportResult(task, download.result)
         case "complete":
             yield PublishFiles(task)
         case "active" if download.seeding:
             yield PublishFiles(task)
-        case "error" if download.completed and task.state is TaskState.QUEUED and task.data_node is None:
+        case "error" if (
+            (download.completed or task.listing) and task.state is TaskState.QUEUED and task.data_node is None
+        ):
             yield ReportStarted(task, size)  # only a started task keeps its partial data
         case "error" | "removed":
             yield ReportFailed(task, download)

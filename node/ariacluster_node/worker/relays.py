@@ -1,4 +1,4 @@
-"""Ask other nodes to relay ranges of a download, and relay for them; see `gateway/uplinks.py`.
+"""Ask other nodes to relay ranges or small files of a download, and relay for them; see `gateway/uplinks.py`.
 
 Both ends apply the same rules to their own copy of the state, so relays need neither the leader nor the log.
 """
@@ -9,16 +9,19 @@ from contextlib import closing
 
 import msgspec
 
+from ariacluster.credential_detection import is_trusted
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady, Unavailable
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
-from ariacluster_node.gateway.relay import RelayRequest, open_range
+from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.small_files import fetch_file, may_be_small
 from ariacluster_node.gateway.uplinks import Body
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay
 from ariacluster_node.state import retry
@@ -31,7 +34,15 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 CHECK_INTERVAL_S = 0.1
 """Seconds between two checks whether this node may go on with a range."""
 
+_OTHER_CONTENT = (retry.RANGE_MISMATCH, retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.WHOLE_PAGE)
+"""The server has sent this node something else than the wanted file."""
+
 Write = Callable[[bytes], Awaitable[None]]
+
+Begin = Callable[[int], Awaitable[Write]]
+"""Starts the response. Gets the number of bytes that follow."""
+
+_decode: Callable[[bytes], RelayRequest | FileRequest] = msgspec.json.Decoder(RelayRequest | FileRequest).decode
 
 
 class RelayClient:
@@ -49,14 +60,14 @@ class RelayClient:
         tasks = (state.tasks.get(task_id) for task_id in task_ids) if idle else ()
         return {task.id: choose_relays(state, task, idle, self._clock.now()) for task in tasks if task}
 
-    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
+    async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
         if (member := self._replica.state.members.get(node)) is None:
             raise NotReady("relay.refused")
         return await self._peers.open_relay(member.api_address, task_id, msgspec.json.encode(request))
 
 
 class RelayServer:
-    """Fetches ranges for other nodes, within this node's speed limits. `me` has the tags that it was started with."""
+    """Fetches for other nodes, within this node's speed limits. `me` has the tags that it was started with."""
 
     def __init__(
         self,
@@ -78,10 +89,10 @@ class RelayServer:
         self.sent = SpeedMeter()
         self._throttle = Throttle(self._speed_limit)
 
-    async def serve(self, node: str, task_id: str, body: bytes, begin: Callable[[int], Awaitable[Write]]) -> None:
-        """Answer the `RelayRequest` of a member. `begin` gets the number of bytes that follow. Errors as `Relays.open`."""
+    async def serve(self, node: str, task_id: str, body: bytes, begin: Begin) -> None:
+        """Answer the request of a member. Errors as `Relays.open`."""
         try:
-            request = msgspec.json.decode(body, type=RelayRequest)
+            request = _decode(body)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise InvalidInput("peer.not_decodable", error=error) from None
 
@@ -92,7 +103,7 @@ class RelayServer:
         try:
             await race(self._send(self._allowed_task(node, task_id), request, begin), watch())
         except GatewayError as error:
-            is_refusal = error.kind in (FailureKind.LINK, FailureKind.THROTTLED) or error.code == retry.RANGE_MISMATCH
+            is_refusal = error.kind in (FailureKind.LINK, FailureKind.THROTTLED) or error.code in _OTHER_CONTENT
             raise (Conflict if is_refusal else Unavailable)(error.message) from None
 
     def _allowed_task(self, node: str, task_id: str) -> Task:
@@ -106,13 +117,35 @@ class RelayServer:
             raise NotReady(problem)
         return task
 
-    async def _send(self, task: Task, request: RelayRequest, begin: Callable[[int], Awaitable[Write]]) -> None:
+    async def _send(self, task: Task, request: RelayRequest | FileRequest, begin: Begin) -> None:
         spec = self._credentials.decrypt(task.spec)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)
-        if request.stop <= request.start or not (request.link in spec.urls or task.document):
-            raise InvalidInput("relay.refused")
+        is_on_group_server = task.listing is not None and is_trusted(request.link, spec.urls)
         session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
+        if isinstance(request, FileRequest):
+            if not is_on_group_server:
+                raise InvalidInput("relay.refused")
+            await self._send_file(task, session, request, begin)
+        elif request.start < request.stop and (is_on_group_server or request.link in spec.urls or task.document):
+            await self._send_range(task, session, request, begin)
+        else:
+            raise InvalidInput("relay.refused")
+
+    async def _send_file(self, task: Task, session: Session, request: FileRequest, begin: Begin) -> None:
+        async def admit(length: int) -> None:
+            self._usage.count(task, length)
+            while length:
+                length -= await self._throttle.take(length)
+
+        entry = Entry(path=request.path, url=request.link, size=request.size, checksum=request.checksum)
+        file = await fetch_file(session, entry, admit) if may_be_small(entry, session.options) else None
+        answer = msgspec.msgpack.encode(file)
+        write = await begin(len(answer))
+        await write(answer)
+        self.sent.count(len(answer))
+
+    async def _send_range(self, task: Task, session: Session, request: RelayRequest, begin: Begin) -> None:
         with closing(await open_range(session, request)) as response:
             left = min(request.stop - request.start, response.extent.length or 0)
             write = await begin(left)

@@ -116,6 +116,8 @@ class Worker:
                 uploaded=download.uploaded,
                 upload_speed=download.upload_speed,
                 seeders=download.seeders,
+                completed_files=download.completed_files,
+                failed_files=download.failed_files,
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )
             for gid, download in self._aria2.downloads.items()
@@ -369,7 +371,7 @@ class Worker:
 
     def _fail_largest_unsized(self, tasks: Sequence[Task]) -> list[Command]:
         """Fail the largest download of unknown size if it filled the disk. The others can use the space it frees."""
-        downloads = [(self._aria2.downloads.get(task.id), task) for task in tasks if not task.size]
+        downloads = [(self._aria2.downloads.get(task.id), task) for task in tasks if not (task.size or task.listing)]
         unsized = [
             (d.completed, task.id, task) for d, task in downloads if d and not d.total and d.status != "complete"
         ]
@@ -387,7 +389,9 @@ class Worker:
         # The meter comes first: it must know whether a download resumes, and adding one creates its staging folder.
         for add in (action for action in plan if isinstance(action, AddDownload)):
             with self._errors.guard(add.task.id):
-                self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
+                # A group reports the bytes that it had before as relayed ones.
+                resumes = not (add.discard_existing or add.task.listing) and add.task.id in self._staging.entries
+                self._usage.start(add.task, resumes=resumes)
         # Before the downloads leave the status report, so that clients never see them without progress.
         await self._checkpoints.save(self._aria2.downloads, plan, _now())
         return await self._runner.carry_out(plan)

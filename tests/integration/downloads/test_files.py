@@ -53,6 +53,7 @@ async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
             assert listed["node"]["name"] == holder.name
             assert listed["files"] == [
                 {"index": 1, "path": f"a/b/{NAME}", "name": NAME, "length": len(CONTENT), "available": len(CONTENT)}
+                | {"status": "completed", "error": "", "error_code": "", "error_values": {}}
             ]
             status, headers, body = await fetch(node, path)
             assert (status, body) == (200, CONTENT)

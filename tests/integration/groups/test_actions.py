@@ -89,6 +89,9 @@ async def test_failed_group_completes_with_a_new_token(cluster: Cluster, source:
     source.required["Authorization"] = "Bearer new"
     await ok(node, "POST", f"{group}/resume")
     assert await outcome(node, group) == "failed"
+    failed = (await ok(cluster.nodes[1], "GET", f"{group}/files?status=failed"))["files"]
+    assert ["404" in file["error"] for file in failed] == [True] * 3
+    assert (await ok(node, "GET", group))["group"]["files_by_status"] == {"failed": 3}
     await ok(node, "PATCH", group, {"headers": ["Authorization: Bearer new"]})
     await ok(node, "POST", f"{group}/retry")
     assert await outcome(node, group) == "completed"
@@ -134,22 +137,25 @@ async def test_any_node_serves_and_shares_the_tree(cluster: Cluster, source: Sou
     assert list(await unzip(f"{url}/archive?files=3")) == [files[2]["name"]]
     links = [(await ok(node, "POST", f"{group}/share", {"file": number}))["url"] for number in (0, 1, 3)]
     assert await unzip(links[0]) == tree
-    first = (await ok(node, "GET", f"/tasks?group={source.name}"))[0]["id"]
-    assert (await node.post(f"/tasks/{first}/move", {"node": node.name}))[0] == 409
-    await ok(node, "DELETE", f"/tasks/{first}")
+    (holder.downloads / files[0]["path"]).unlink()
     assert [await fetch(link) for link in links[1:]] == [404, b"third"]
+    missing = (await ok(node, "GET", f"{group}/files?status=missing"))["files"]
+    assert [file["index"] for file in missing] == [1]
     await ok(node, "DELETE", f"{group}/share")
     assert [await fetch(link) for link in links] == [404] * 3
-    (holder.downloads / files[2]["path"]).unlink()
     assert await fetch(f"{url}/archive") in (404, 409)
 
 
-async def test_group_does_not_complete_without_a_file_that_an_aria2_client_removed(
-    cluster: Cluster, source: Source
-) -> None:
+async def test_aria2_client_controls_a_group_as_one_download(cluster: Cluster, source: Source) -> None:
     node = cluster.nodes[0]
     group = await add(node, url=source.url, defaults={"paused": True})
-    gid = (await ok(node, "GET", f"/tasks?group={source.name}"))[0]["id"]
-    await ok(node, "POST", "/jsonrpc", {"jsonrpc": "2.0", "id": 1, "method": "aria2.remove", "params": [gid]})
-    await ok(node, "POST", f"{group}/resume")
-    assert await outcome(node, group) == "canceled"
+
+    async def call(method: str) -> Any:
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": [group.removeprefix("/tasks/")]}
+        return (await ok(node, "POST", "/jsonrpc", request))["result"]
+
+    assert [file["path"].partition(f"{source.name}/")[2] for file in await call("aria2.getFiles")] == list(FILES)
+    await call("aria2.unpause")
+    assert await outcome(node, group) == "completed"
+    status = await call("aria2.tellStatus")
+    assert (status["status"], status["completedLength"], len(status["files"])) == ("complete", "10", 3)

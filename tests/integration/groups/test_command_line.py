@@ -17,15 +17,17 @@ from tests.integration.groups.test_sync import content
 from tests.support import nodes
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Node
+from tests.support.processes import until
 from tests.support.servers.folder_servers import folder_server
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(240)]
 
 
 class Site(NamedTuple):
-    """A node, and a web server for the folder `root`."""
+    """Two nodes, and a web server for the folder `root`."""
 
     node: Node
+    other: Node
     root: Path
     url: str
 
@@ -46,7 +48,7 @@ class Site(NamedTuple):
 async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     data, root, work = map(tmp_path_factory.mktemp, ("nodes", "root", "server"))
     async with nodes.cluster(data, 2) as cluster, folder_server("python", root, work) as url:
-        yield Site(cluster.nodes[0], root, url)
+        yield Site(cluster.nodes[0], cluster.nodes[1], root, url)
 
 
 async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: Path) -> None:
@@ -71,9 +73,9 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     rows = (await site.run("task", "ls")).out
     assert "trip/ (2 files)" in rows and ".hidden" not in rows
     assert "trip/ (2 files)" in (await site.run("group", "ls")).out
-    assert ".hidden" in (await site.run("task", "ls", "--group", "trip")).out
+    assert ".hidden" in (await site.run("group", "show", "trip", "--all")).out
     assert ".hidden" in (await site.run("group", "show", "trip")).out
-    assert "in the group trip" in (await site.run("rm", "--data", "--yes", ".hidden", code=1)).err
+    await site.run("rm", "--data", "--yes", ".hidden", code=1)
     await site.run("task", "get", "trip", "-O", str(tmp_path))
     assert content(tmp_path / "trip") == files
 
@@ -88,11 +90,14 @@ async def test_get_skips_a_namesake_that_has_lost_its_file(site: Site) -> None:
 
 
 async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> None:
-    await site.run("add", "-r", site.publish("checked", {"good": "1", "bad": "2"}), "--node", site.node.name, "--wait")
-    assert "2 intact" in (await site.run("task", "verify", "checked")).err
+    await site.run(
+        "add", "-r", site.publish("checked", {"good": "1", "bad": "2", "lost": "4"}), "--node", site.node.name, "--wait"
+    )
+    assert "1 task: 1 intact." in (await site.run("task", "verify", "checked")).err
     (site.node.downloads / "checked/bad").write_text("3")
+    (site.node.downloads / "checked/lost").unlink()
     report = (await site.run("task", "verify", "checked", code=1)).out
-    assert "checked/bad" in report and "good" not in report
+    assert "checked/bad" in report and "checked/lost" in report and "good" not in report
 
 
 async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
@@ -129,16 +134,23 @@ async def test_link_to_a_folder_is_offered(site: Site) -> None:
 
 
 async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Site) -> None:
-    link = site.publish("spared", {"a": "1", "single": "3"})
-    await site.run("add", f"{link}single", "--node", site.node.name, "--wait")
-    await site.run("add", "--group", "spared", f"{link}a", f"{link}b", "--wait", code=1)
+    link = site.publish("spared", {"a": (slow := "1" * 1_000_000), "single": "3"})
+    await site.run("add", f"{link}single", "--node", site.other.name, "--wait")
+    places = ["--node", site.other.name, "--deliver-to", site.node.name]
+    await site.run("add", "--group", "spared", f"{link}a", *places, "--option", "max-download-limit=1K")
+
+    async def is_running() -> bool:
+        return bool((await site.node.get("/tasks?name=spared&status=downloading"))[1])
+
+    await until(is_running, "the group to run on a node that doesn't keep it", timeout=60)
     keyboard, terminal = pty.openpty()
     try:
-        selection = ["--node", site.node.name, "--search", "spared"]
+        selection = ["--node", site.other.name, "--search", "spared"]
         process = await launch("rm", "--data", *selection, url=site.node.address, stdin=terminal)
         assert process.stderr and b"Remove 1 task " in await asyncio.wait_for(process.stderr.readuntil(b"[y/N]"), 60)
-        site.publish("spared", {"b": "2"})
-        await site.run("task", "retry", "spared")
+        await site.run("task", "edit", "spared", "--option", "max-download-limit=")
+        await site.run("task", "watch", "spared")
+        await site.run("task", "copy", "spared", "--to", site.other.name)  # now the filter selects all of it
         await site.run("task", "watch", "spared")
         os.write(keyboard, b"y\n")
         out, _ = await asyncio.wait_for(process.communicate(), 60)
@@ -146,14 +158,17 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
         os.close(keyboard)
         os.close(terminal)
     assert (process.returncode, out) == (1, b"1 task removed.\n")
-    assert content(site.node.downloads / "spared") == {"a": "1", "b": "2"}
+    assert content(site.node.downloads / "spared") == {"a": slow}
 
 
 async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_path: Path) -> None:
     link = site.publish("links", {"a": "1"})
     ran = await site.run("add", "--group", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)
     assert "task retry" in ran.err
-    await site.run("task", "get", "papers", "-O", str(tmp_path), code=1)
+    [failed] = (await site.run("group", "show", "papers", "--status", "failed")).out.splitlines()
+    assert "papers/b" in failed and "404" in failed
+    assert "papers/b" in (await site.run("task", "get", "papers", "-O", str(tmp_path), code=1)).err
+    assert content(tmp_path / "papers") == {"a": "1"}
     refused = await site.run("rm", "--data", "--status", "failed", "--search", "papers", code=1)
     assert "0 tasks removed" in refused.out, "there is nothing to confirm"
     site.publish("links", {"b": "2"})
@@ -162,13 +177,23 @@ async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_pat
     assert content(site.node.downloads / "papers") == {"a": "1", "b": "2"}
 
 
-async def test_filter_removes_only_the_failed_files_of_one_group(site: Site) -> None:
+async def test_group_completes_without_its_excluded_files(site: Site) -> None:
     link = site.publish("dead", {"a": "1"})
     for name in ("mended", "broken"):
         await site.node.post("/groups", {"text": f"{link}a\n{link}b", "name": name})
-    await site.run("task", "watch", "mended", "broken", code=1)
-    assert "1 task removed" in (await site.run("task", "rm", "--status", "failed", "--group", "mended", "--yes")).out
-    await site.run("task", "watch", "mended")
+    advice = (await site.run("task", "watch", "mended", code=1)).out.rpartition("`ariacluster ")[2].partition("`")[0]
+    command = advice.replace("PATTERN", "b")
+    assert "1 left out" in (await site.run(*command.split(), "--watch")).out
+    await site.run("task", "watch", "broken", code=1)
+
+
+async def test_link_added_for_another_node_says_that_it_gets_the_folder(site: Site) -> None:
+    add = ["add", "-r", site.publish("both", {"a": "1"})]
+    await site.run(*add, "--wait")
+    for option in ("--dry-run", "--wait"):
+        report = (await site.run(*add, "--deliver-to", site.other.name, option)).out
+        assert f"also goes to {site.other.name}" in report and "Nothing new" not in report
+    assert content(site.node.downloads / "both") == content(site.other.downloads / "both") == {"a": "1"}
 
 
 async def test_dry_run_of_sync_says_that_files_do_not_fit(site: Site, tmp_path: Path) -> None:
@@ -195,7 +220,7 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
 
     async def serve(request: web.Request) -> web.Response:
         tokens.add(request.headers.get("Authorization"))
-        tree = [{"type": "file", "path": "huge" + "\u0301" * 9, "oid": "b" * 40, "size": 2**44}]
+        tree = [{"type": "file", "path": "huge" + "\u0301" * 9, "oid": "b" * 40, "size": 2**41}]
         return web.json_response(tree if "/tree/" in request.path else {"sha": "a" * 40})
 
     async def preview(*arguments: str, **environ: str) -> Ran:

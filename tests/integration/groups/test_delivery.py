@@ -116,7 +116,7 @@ async def source() -> AsyncIterator[Source]:
 async def failed_file(node: Node, group: Any) -> str:
     """Return the failed files as text, once the group has failed."""
     await task_when(node, group, lambda found: found["status"] == "failed", "the group has failed")
-    return str(await ask(node, "GET", f"/tasks?group={group['id']}&status=failed"))
+    return str(await ask(node, "GET", f"/tasks/{group['id']}/files?status=failed"))
 
 
 async def test_all_nodes_have_the_folder_once_it_is_settled(cluster: Cluster, source: Source) -> None:
@@ -225,7 +225,7 @@ async def test_file_that_gives_way_leaves_the_group(cluster: Cluster, source: So
     group = await completed(a, await source.add(a))
     source.files = {new: b"new"}
     await source.add(a, paused=True)
-    assert [one["name"] for one in await ask(a, "GET", f"/tasks?group={group['id']}")] == [new]
+    assert [file["name"] for file in (await ask(a, "GET", f"/tasks/{group['id']}/files"))["files"]] == [f"Model/{new}"]
     assert files_in(source.on(a)) == {old: b"old"}
 
 
@@ -236,7 +236,8 @@ async def test_sync_waits_for_a_repair_that_has_begun(cluster: Cluster, source: 
     source.put(a, "config.json", b"edited")
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"dry_run": True})
     await task_when(a, group, lambda found: found["delivering"], "the repair has begun")
-    assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["task"]["status"] == "delivering"
+    assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["task"]["status"] != "completed"
+    assert "other content" in await failed_file(a, group)
     await delete(a, group)
 
 

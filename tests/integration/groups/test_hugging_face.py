@@ -17,7 +17,8 @@ from tests.support.servers.scripted import Request, Response, Script, chunked, r
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
-WEIGHTS = random.Random(1).randbytes(3_000_000)
+WEIGHTS = random.Random(1).randbytes(4_500_000)
+"""Large enough to go through aria2c, which resumes it."""
 TORRENT = b"d4:infod6:lengthi1e4:name1:a12:piece lengthi16384e6:pieces20:" + bytes(20) + b"ee"
 PAGE = b"<html><title>Log in</title>" + b"<p>Please log in.</p>" * 100
 HTML = {"Content-Type": "text/html"}
@@ -51,8 +52,8 @@ async def add(node: Node, url: str, ends: str = "completed", **fields: Any) -> d
 
 
 async def errors(node: Node, group: dict[str, Any]) -> dict[str, str]:
-    _, files = await node.get(f"/tasks?group={group['id']}")
-    return {one["name"]: one["error_message"] for one in files if one["status"] == "failed"}
+    _, page = await node.get(f"/tasks/{group['id']}/files?status=failed")
+    return {file["name"].removeprefix(f"{group['name']}/"): file["error"] for file in page["files"]}
 
 
 def folder(files: dict[str, Response], sizes: dict[str, int]) -> Script:
@@ -124,7 +125,7 @@ async def test_token_goes_only_to_the_hub(node: Node) -> None:
             node, "hf://org/gated", hub=served.site.url, defaults={"headers": [f"Authorization: {TOKEN}"]}
         )
     assert {request.headers.get("Authorization") for request in served.cdn.requests} == {None}
-    assert "hf_secret" not in repr([group, await node.get(f"/tasks?group={group['id']}")])
+    assert "hf_secret" not in repr([group, await node.get(f"/tasks/{group['id']}/files")])
 
 
 async def test_rate_limits_and_expired_links_cost_no_bytes(node: Node) -> None:

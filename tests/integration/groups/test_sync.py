@@ -24,6 +24,8 @@ class Folder(NamedTuple):
     path: Path
     url: str
     fetched: list[str]
+    cookies: dict[str, str]
+    """By the name of the file whose request had one."""
 
     def write(self, files: dict[str, str], modified: int = 1_000_000_000) -> None:
         for name, text in files.items():
@@ -41,10 +43,13 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 @pytest_asyncio.fixture(loop_scope="module")
 async def folder(tmp_path: Path) -> AsyncIterator[Folder]:
     fetched: list[str] = []
+    cookies: dict[str, str] = {}
 
     async def record(request: web.Request, _response: web.StreamResponse) -> None:
         if request.method == "GET" and "." in request.path:
             fetched.append(request.url.name)
+        if "Cookie" in request.headers:
+            cookies[request.url.name] = request.headers["Cookie"]
 
     async def serve(request: web.Request) -> web.StreamResponse:
         if not (path := tmp_path / request.match_info["path"]).is_dir():
@@ -56,7 +61,7 @@ async def folder(tmp_path: Path) -> AsyncIterator[Folder]:
     app.router.add_get(f"/{tmp_path.name}/{{path:.*}}", serve)
     app.on_response_prepare.append(record)
     async with TestServer(app) as server:
-        yield Folder(tmp_path, str(server.make_url(f"/{tmp_path.name}/")), fetched)
+        yield Folder(tmp_path, str(server.make_url(f"/{tmp_path.name}/")), fetched, cookies)
 
 
 def content(folder: Path) -> dict[str, str]:
@@ -139,8 +144,7 @@ async def test_named_list_grows_without_passing_on_its_secrets(cluster: Cluster,
         {"new": ["b.txt"]},
         {"a.txt": "a", "b.txt": "b"},
     )
-    _, files = await node.get(f"/tasks?group={result['task']['id']}")
-    assert [file["secrets"] for file in files] == [["header Cookie"], []]
+    assert folder.cookies == {"a.txt": "a=b"}
     assert (await node.post("/groups", {"name": "list", "url": folder.url}))[1]["code"] == "duplicate"
 
 

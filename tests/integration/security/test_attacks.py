@@ -318,7 +318,8 @@ async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> Non
                 recovered_from=before,
             )
             return web.Response(
-                body=msgspec.json.encode(JoinResponse(into, left_at_version=99)), content_type="application/json"
+                body=msgspec.json.encode(JoinResponse(into, left_at_version=99, command_version=99)),
+                content_type="application/json",
             )
 
         async def exchange_nodes(_: web.Request) -> web.Response:

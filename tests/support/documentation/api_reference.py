@@ -89,8 +89,10 @@ id are enough if no other task has them, except in the URLs of files and archive
 
 1. `POST /groups/preview` with its `url`, and optionally `include` and `exclude`, lists the files and says whether they fit.
 2. `POST /groups` with the same body adds them as a [group](folders.md). `defaults` takes fields of a task, such as `copies`.
-3. The response has the group as a `task`. Use its id like that of any task; `GET /tasks?group=ID` lists its files.
-4. `POST /groups/ID/sync` fetches what is new later, and returns the `changes`.
+3. The response has the group as a `task`. Use its id like that of any task. Its `group` has `keepers` and `files_by_status`.
+4. `GET /tasks/ID/files` lists the files, each with its `status` and `error`. Filter with `status`, and pass `next_after` as
+   `after` until it is `null`.
+5. `POST /groups/ID/sync` fetches what is new later, and returns the `changes`. With `exclude`, it leaves out failed files.
 
 ## Finished files
 

@@ -41,6 +41,8 @@ class FakeDownloadStorage:
         self.folder_problem = ""
         self.disk = asyncio.Event()
         self.disk.set()
+        self._complete: dict[str, dict[str, bytes]] = {}
+        """The files that `finish_file` has kept, by task and name."""
         self._moved: dict[str, dict[str, bytes]] = {}
         self._names: dict[str, str] = {}
         self._arriving: dict[str, MemoryIncoming] = {}
@@ -61,9 +63,37 @@ class FakeDownloadStorage:
         self._refuse()
         self._forget(task_id)
         self._arriving.pop(task_id, None)
+        if discard_existing:
+            self._complete.pop(task_id, None)
         files = {} if discard_existing else self.staging.get(task_id, {})
         self.staging[task_id] = {path: data for path, data in files.items() if _resumable(path, files)}
+        return self._data_folder(task_id)
+
+    def _data_folder(self, task_id: str) -> Path:
         return self.root / ".ariacluster" / "00000000000000ee" / task_id / "data"
+
+    async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:
+        files = self._open_folder(task_id)
+        for path in [path for path in files if path.startswith(f"{name}/")]:
+            if discard_existing or not _resumable(path, files):
+                del files[path]
+        return self._data_folder(task_id) / name
+
+    async def finish_file(self, task_id: str, name: str, path: str | None) -> Path | None:
+        files, complete = self._open_folder(task_id), self._complete.setdefault(task_id, {})
+        if path is not None:
+            data = files.get(f"{name}/{path}")
+            await self.open_file(task_id, name, discard_existing=True)
+            if data is None:
+                raise Unavailable(f"There is no file {path}.")
+            complete[name] = data
+        return self._data_folder(task_id).with_name(f"complete-{name}") if name in complete else None
+
+    def _open_folder(self, task_id: str) -> dict[str, bytes]:
+        self._refuse()
+        if task_id not in self.staging:
+            raise Unavailable(f"The folder of task {task_id} is not open.")
+        return self.staging[task_id]
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
         return [
@@ -161,6 +191,7 @@ class FakeDownloadStorage:
     async def _discard(self, task_id: str) -> None:
         self._forget(task_id)
         self._arriving.pop(task_id, None)
+        self._complete.pop(task_id, None)
         self.staging.pop(task_id, None)
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qsl
 
 from ariacluster.domain.errors import AriaClusterError, PayloadTooLarge, Unavailable
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
@@ -16,8 +17,9 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
-from ariacluster_node.storage.interface import BatchRequest, Listing, SmallFile
+from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
+from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.worker.heartbeats import LeaderStream
 
 if TYPE_CHECKING:
@@ -62,9 +64,11 @@ class FakePeerClient:
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, forwarded=True)
 
-    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+    async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
         node = await self._call("fetch_files", api_address)
-        return await node.task_files.list_files(node.task_actions.find(task_id), forwarded=True)
+        given = dict(parse_qsl(query.removeprefix("?")))
+        wanted = FileQuery(int(given.get("after", 0)), int(given.get("limit", 1)), given.get("status", ""))
+        return await node.services.file_pages.page(node.task_actions.find(task_id), wanted, forwarded=True)
 
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
@@ -97,14 +101,17 @@ class FakePeerClient:
         self.blocks.append((ref.task_id, number, offset, length))
         return self.damage(data)
 
-    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
         return await (await self._call("fetch_batch", api_address)).task_files.small_files(request)
 
     async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
         raise NotImplementedError("only the real gateway asks relays")
 
-    async def check_group(self, api_address: str, group_id: str) -> None:
-        await (await self._call("check_group", api_address)).task_files.check_group(group_id)
+    async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
+        return await (await self._call("fetch_rows", api_address)).task_files.own_rows(request)
+
+    async def check_copy(self, api_address: str, task_id: str) -> None:
+        await (await self._call("check_copy", api_address)).task_files.check_copy(task_id)
 
     async def check_shared(self, api_address: str, folder: str) -> None:
         await (await self._call("check_shared", api_address)).task_files.check_shared(folder)

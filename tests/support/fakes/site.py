@@ -38,6 +38,7 @@ from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.peer_client import FakePeerClient
+from tests.support.fakes.small_files import FakeSmallFiles
 
 WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32, peers={})
 SPEC = TaskSpec(urls=("http://origin/file.bin",))
@@ -105,6 +106,7 @@ class SiteNode(Wiring):
         self.disk = LocalDownloadStorage(self.download_folder, me.id, data, name)
         """The real folder with the finished files. The worker doesn't use it."""
         _deletions.append(weakref.finalize(self, _delete, data, self.disk))
+        self.small_files = FakeSmallFiles()
         adapters = Adapters(
             clock=self.clock,
             downloader=self.downloader,
@@ -116,6 +118,7 @@ class SiteNode(Wiring):
             peer_addresses=PeerAddresses(),
             discovery=self.discovery,
             lister=FakeLister(),
+            small_files=self.small_files.open,
             origin_probe=self.origin_probe,
             notification_sender=site.notification_sender,
             cluster_key=self._key,

@@ -58,8 +58,7 @@ class CopyCluster:
         assert self.apply(report(self.task, folder, state, **fields)) == [None]
 
     def plan(self) -> list[Command]:
-        ranking = copy_placement.rank_folders(self.state, "g", self.folders, self.free)
-        return [*copy_placement.plan(self.task, self.folders, self.free, ranking)] if "t" in self.state.watched else []
+        return [*copy_placement.plan(self.task, self.folders, self.free)] if "t" in self.state.watched else []
 
     def jobs(self) -> str:
         """Run the leader's plan to its end, and return the folders that have a job."""

@@ -14,7 +14,6 @@ from ariacluster_node.state.commands import (
     DropCopy,
     Edit,
     FinishDelivery,
-    LoseFiles,
     ReportCopy,
     Retry,
     Verify,
@@ -56,6 +55,10 @@ def _has_arrived(task: Task, members: Members) -> bool:
     return bool(arrived & targets) and targets & ready <= arrived
 
 
+def _has_lost_files(task: Task, members: Members) -> bool:
+    return task.state is TaskState.DELIVERING and not holders(task, members)
+
+
 def affects_only_files(command: Command, task: Task, members: Members) -> bool:
     """Return whether a user's command for a task is about its copies."""
     match command:
@@ -80,14 +83,13 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
             is_current = command.expected == copy_hash(task.copy_in(command.folder))
             is_known = command.manifest == (task.result.manifest if task.result else "")
             allowed = is_current and is_known and (task.result is not None or command.state is CopyState.WANTED)
+            allowed &= command.state is not CopyState.PARTIAL  # only groups have partial copies
         case DropCopy(_, folder, kept):
             stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED and copy.folder != folder}
             is_surplus = any(copy.surplus and copy.folder == folder for copy in task.copies)
             is_enough = task.spec.copies != "all" and len(set(kept)) >= int(task.spec.copies or 1)
             is_idle = all(copy.job is not CopyJob.DELIVERY for copy in task.copies)
             allowed = is_surplus and is_enough and is_idle and set(kept) <= stored
-        case LoseFiles():
-            allowed = task.state is TaskState.DELIVERING and not holders(task, members)
         case Verify():
             code, allowed = "invalid_transition", task.result is not None
         case Retry():
@@ -112,6 +114,8 @@ def makes_change(command: Command, task: Task, members: Members) -> bool:
     match command:
         case CancelCopy(_, folder, job):
             return any((copy.folder, copy.job) == (folder, job) for copy in task.copies)
+        case FinishDelivery() if _has_lost_files(task, members):
+            return True
         case FinishDelivery():
             return task.delivery_due and task.state not in STOPPED and _has_arrived(task, members)
         case Edit(_, spec):
@@ -132,7 +136,7 @@ def judge_download(before: Task, after: Task, members: Members) -> dict[str, Any
 
 def judge(command: Command, before: Task, after: Task, members: Members) -> list[tuple[str, str]]:
     """Check a change, and return the kind and node of each history entry that it must cause."""
-    if isinstance(command, LoseFiles):
+    if isinstance(command, FinishDelivery) and _has_lost_files(before, members):
         assert (after.result, after.copies) == (None, user_jobs(before))
         assert after.failed_attempts == min(before.failed_attempts + 1, before.attempt)
         return [("task_failed" if after.state is TaskState.FAILED else "task_attempt_failed", before.node or "")]
@@ -155,7 +159,7 @@ def judge(command: Command, before: Task, after: Task, members: Members) -> list
         assert not spec.deliver_to or _has_arrived(after, members), "completed before its files have arrived"
         assert spec.deliver_to or holders(after, members), "completed without files"
         folder = folders_of(members).get(after.copies[0].folder)
-        node = after.node if after.copies[0].original else folder.keeper(after).id if folder else ""
+        node = after.node if after.copies[0].original else folder.node_for(after).id if folder else ""
         events = [("task_completed", node or "")]
     else:
         assert before.state is after.state or isinstance(command, Retry)

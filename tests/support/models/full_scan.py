@@ -6,7 +6,7 @@ from collections import Counter
 from sortedcontainers import SortedDict
 
 from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskSpec, TaskState
-from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, GroupFiles, is_watched
+from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
 from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
@@ -23,7 +23,6 @@ def check(state: ClusterState) -> None:
     assert len({row.seq for row in rows.values()}) == len(rows), "two rows share a seq"
     assert all(row.seq < state.next_seq for row in rows.values())
     assert dict(state.order) == {row.seq: row.id for row in rows.values()}
-    rows = {row.id: row for row in rows.values() if not row.is_group}
     for task_state in TaskState:
         expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
         assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"
@@ -31,7 +30,7 @@ def check(state: ClusterState) -> None:
     assert state.seeding.keys() == {row.id for row in rows.values() if row.seeding and row.state in DOWNLOADED}
     seeders = {task_id: node for node, task_ids in state.seeders.items() for task_id in task_ids}
     assert seeders == {row.id: row.seeder for row in rows.values() if row.seeder}
-    _check_groups(state)
+    assert state.groups.keys() == {row.id for row in rows.values() if row.listing}
     _check_assigned(state)
     _check_connections(state)
     _check_queue(state)
@@ -43,25 +42,10 @@ def check(state: ClusterState) -> None:
     assert len(state.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
 
 
-def _check_groups(state: ClusterState) -> None:
-    """Check that the totals of each group equal a recount, and that no group is completed before its files."""
-    assert state.rows.ids == {row.seq: row.id for row in state.tasks.values() if not row.spec.parent}
-    assert state.groups.keys() == {row.group_id for row in state.tasks.values() if row.group_id}
-    for group_id, files in state.groups.items():
-        own, recount = [row for row in state.tasks.values() if row.spec.parent == group_id], GroupFiles()
-        for row in own:
-            recount.add(row)
-        assert vars(files) == vars(recount)
-        assert files.stored == Counter(one.folder for row in own for one in row.copies if one.state is CopyState.STORED)
-        if (group := state.tasks.get(group_id)) and group.state is TaskState.COMPLETED:
-            assert group.is_confirmed and 0 < group.expected_files <= len(own)
-            assert all(row.state is TaskState.COMPLETED for row in own)
-
-
 def _check_assigned(state: ClusterState) -> None:
     by_node: dict[str, list[Task]] = {}
     for row in sorted(state.tasks.values(), key=queue_key):
-        if row.state in ASSIGNED and not row.is_group:
+        if row.state in ASSIGNED:
             assert row.node is not None
             by_node.setdefault(row.node, []).append(row)
     assert state.busy_nodes() == sorted(by_node)
@@ -81,7 +65,7 @@ def _check_assigned(state: ClusterState) -> None:
 def _check_connections(state: ClusterState) -> None:
     open_to: Counter[str] = Counter()
     for row in state.tasks.values():
-        if row.state in ASSIGNED and not row.is_group:
+        if row.state in ASSIGNED:
             for origin in servers(row.spec):
                 open_to[origin] += row.connections or _by_itself(row.spec)
     assert state._connections == dict(open_to), "an unused origin has no entry"
@@ -121,8 +105,7 @@ def derived(state: ClusterState) -> dict[str, object]:
     return {
         "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
         "order": dict(state.order),
-        "rows": {task_state.value: dict(found) for task_state, found in state.rows.by_state.items()},
-        "groups": {group_id: vars(files) for group_id, files in state.groups.items()},
+        "groups": sorted(state.groups),
         "torrents": {info_hash: sorted(ids) for info_hash, ids in state.torrents.items()},
         "watched": sorted(state.watched),
         "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
@@ -157,7 +140,7 @@ def _by_itself(spec: TaskSpec) -> int:
 
 def _check_queue(state: ClusterState) -> None:
     queue = state.queue
-    pending = {row.id: row for row in state.tasks.values() if row.state is TaskState.PENDING and not row.is_group}
+    pending = {row.id: row for row in state.tasks.values() if row.state is TaskState.PENDING}
     assert len(queue) == len(pending)
     assert queue._waiting == pending
     delayed = list(queue._delayed)
@@ -185,12 +168,17 @@ def _check_queue(state: ClusterState) -> None:
 def _check_row(row: Task) -> None:
     assert row.attempt >= 0
     assert (row.node is None) == (row.attempt == 0), "the node is that of the last attempt"
-    assert (row.result is not None) == (row.state in DOWNLOADED or row.delivery_due)
     assert row.delivery_due or row.state is not TaskState.DELIVERING
-    assert not row.delivery_due or (row.spec.deliver_to and row.state in (*DOWNLOADED, TaskState.CANCELED))
+    if row.listing:  # its delivery is due from the start
+        assert row.state is TaskState.CANCELED or (row.result is not None) == (row.state in DOWNLOADED)
+    else:
+        assert (row.result is not None) == (row.state in DOWNLOADED or row.delivery_due)
+        assert not row.delivery_due or (row.spec.deliver_to and row.state in (*DOWNLOADED, TaskState.CANCELED))
     assert len({copy.folder for copy in row.copies}) == len(row.copies), "one copy per folder"
     assert all(copy.job or copy.state is not CopyState.WANTED for copy in row.copies), "a copy has files or a job"
-    assert row.result or all(copy.state is CopyState.WANTED for copy in row.copies), "files before the download ended"
+    unfinished, other = (CopyState.PARTIAL, CopyState.WANTED) if row.listing else (CopyState.WANTED, CopyState.PARTIAL)
+    assert all(copy.state is not other for copy in row.copies), "only groups have partial copies"
+    assert row.result or all(copy.state is unfinished for copy in row.copies), "files before the download ended"
     assert row.not_before == 0 or row.state is TaskState.PENDING
     assert len(row.failures) <= MAX_FAILURES
     assert all(failure.attempt <= row.attempt for failure in row.failures)

@@ -243,6 +243,8 @@ class Origin:
         path, query = request.path, request.query
         cut = start + int(query["cut"]) if "cut" in query else stop
         while start < min(stop, cut):
+            if path in self._documents and len(self._documents[path][0]) <= start:
+                break  # `put` has replaced the file by a shorter one.
             rate = self._rates.get(path, int(query["rate"]) if "rate" in query else None)
             take = min(stop, cut) - start
             if rate is not None:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli.commands.add import MAX_BYTES, MAX_TASKS, TaskRequest, batches
+from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.problems import Problem
@@ -50,6 +50,14 @@ async def test_many_tasks_keep_their_order(site: ServedSite, api: ServedApi, run
     assert [request for request in api.requests if request.startswith("POST")] == ["POST /tasks/batch"] * 2
     assert f"error: {listed}:1501: gopher://x: This URL has the scheme" in ran.err
     assert ran.err.endswith("1,501 tasks added, 1 not added.\n")
+
+
+@pytest.mark.parametrize(("count", "hints"), [(LONG_LIST - 1, 0), (LONG_LIST, 1)])
+async def test_long_list_suggests_a_group(run: Run, tmp_path: Path, count: int, hints: int) -> None:
+    listed = tmp_path / "list.txt"
+    listed.write_text("\n".join(f"http://o/{number}" for number in range(count)))
+    ran = await run("add", "-i", str(listed))
+    assert (ran.code, ran.err.count("--group NAME")) == (0, hints)
 
 
 async def test_many_errors_are_counted(run: Run, tmp_path: Path) -> None:

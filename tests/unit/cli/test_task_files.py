@@ -24,7 +24,8 @@ def listed(*names: str, **changes: Any) -> TaskFilesResource:
     files = [
         TaskFileResource(index=i, path=name, name=name, length=10, available=10) for i, name in enumerate(names, 1)
     ]
-    return msgspec.structs.replace(TaskFilesResource(id="a", node=NamedId("n", "nas"), files=files), **changes)
+    page = TaskFilesResource(id="a", node=NamedId("n", "nas"), file_count=len(files), files=files)
+    return msgspec.structs.replace(page, **changes)
 
 
 def test_targets(tmp_path: Path) -> None:
@@ -36,6 +37,10 @@ def test_targets(tmp_path: Path) -> None:
     assert targets(["a"], f"{tmp_path}") == [f"{tmp_path}/a"]
     assert targets(["a"], "new/") == ["new/a"]
     assert targets(["x/a", "x/b"], "new") == ["new/x/a", "new/x/b"]
+
+
+def test_last_page_with_one_file_keeps_its_folder() -> None:
+    assert task_files._choose_targets(listed("x/a", file_count=10_001), "new") == [Path("new/x/a")]
 
 
 @pytest.mark.parametrize("name", ["../a", "/etc/passwd", "x/../../a", "", "a\0b"])
@@ -59,9 +64,9 @@ def test_name_from_node_does_not_follow_link_out_of_folder(tmp_path: Path) -> No
 
 def test_missing_files_are_explained() -> None:
     with pytest.raises(NotFound):
-        task_files._choose_targets(listed(node=None), "")
+        task_files._check_available(listed(node=None))
     with pytest.raises(Unavailable, match="on nas, which is offline"):
-        task_files._choose_targets(listed("a", online=False, last_seen=datetime.now(UTC)), "")
+        task_files._check_available(listed("a", online=False, last_seen=datetime.now(UTC)))
 
 
 class Client:

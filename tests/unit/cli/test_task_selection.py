@@ -64,7 +64,7 @@ async def test_narrow_list_has_the_whole_reason(site: ServedSite, run: Run, monk
     assert reason in " ".join(shown.split()) and "NODE" in shown and max(map(len, shown.splitlines())) <= 80
 
 
-@pytest.mark.parametrize("option", ["--search", "--group", "--node", "--tag"])
+@pytest.mark.parametrize("option", ["--search", "--node", "--tag"])
 async def test_blank_filter_removes_nothing(site: ServedSite, run: Run, option: str) -> None:
     await site.put("completed")
     for blank in ("", " "):

@@ -118,6 +118,22 @@ async def test_invited_node_refuses_an_impostor(
         await join(world, "a", await invite(locked))
 
 
+async def test_nodes_from_before_and_after_the_change_of_groups_refuse_each_other(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await world.node("g", GROWN)
+    old = replace(member_named("x"), command_version=1)
+    with pytest.raises(Conflict, match="on x is too old"):
+        await member.join_requests.answer(join_request(old, member.me.certificate))
+
+    async def answer_as_old(_request: Any) -> JoinResponse:
+        return JoinResponse(WELCOME)
+
+    monkeypatch.setattr(member.join_requests, "answer", answer_as_old)
+    with pytest.raises(Conflict, match="on g:8000 is too old"):
+        await SiteNode(world.site, "n").bootstrap.request_join(member.api_address)
+
+
 async def test_log_admits_nobody_for_a_member_that_missed_the_lock(locked: SiteNode) -> None:
     stranger = member_named("x")
     for command in (Admit(stranger), Register(stranger), ImportMember(stranger, ALONE)):

@@ -3,7 +3,8 @@
 import random
 from fnmatch import fnmatchcase
 
-from ariacluster.domain.path_patterns import escape, matcher
+from ariacluster.domain.path_patterns import escape, extended, group_selector, matcher, selector
+from ariacluster.domain.task import GroupSpec, Selection
 
 
 def test_patterns_match_like_fnmatch() -> None:
@@ -18,3 +19,19 @@ def test_patterns_match_like_fnmatch() -> None:
 def test_escaped_path_matches_only_itself_and_its_files() -> None:
     matches = matcher([escape("[a]*?")])
     assert [*map(matches, ("[a]*?", "[a]*?/b", "[a]*?b", "abc"))] == [True, True, False, False]
+
+
+def test_further_request_adds_its_files_and_takes_away_only_what_it_excludes() -> None:
+    chance, paths = random.Random(0), ["a.bin", "b.bin", "a.txt", "b.txt"]
+
+    def patterns() -> tuple[str, ...]:
+        return tuple(chance.sample([*paths, "a*", "*.bin"], chance.randint(0, 2)))
+
+    for _ in range(100):
+        group = GroupSpec(include=patterns(), exclude=patterns())
+        for _ in range(4):
+            added, before = Selection(patterns(), patterns()), set(filter(group_selector(group), paths))
+            group = extended(group, added)
+            is_excluded, is_added = matcher(added.exclude), selector(added.include, added.exclude)
+            expected = [is_added(path) or (path in before and not is_excluded(path)) for path in paths]
+            assert list(map(group_selector(group), paths)) == expected

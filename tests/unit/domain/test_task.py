@@ -5,7 +5,7 @@ import pytest
 
 from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Priority, Task, TaskSpec, TaskState
 
-BY_A_PERSON = {"replace", "pause", "resume", "retry", "redeliver", "redownload", "relink", "cancel"}
+BY_A_PERSON = {"sync", "pause", "resume", "retry", "redeliver", "redownload", "relink", "cancel"}
 
 
 def test_every_state_is_reachable_and_can_be_left() -> None:
@@ -26,20 +26,20 @@ def test_only_assign_and_move_give_a_task_to_a_node() -> None:
     assert entering == {"assign", "move"}
 
 
-def test_completed_and_canceled_tasks_can_only_be_retried_or_replaced() -> None:
+def test_completed_and_canceled_tasks_can_only_be_retried_or_synced() -> None:
     assert [name for name, move in TRANSITIONS.items() if TaskState.COMPLETED in move.sources] == [
         "redownload",
-        "replace",
+        "sync",
     ]
     assert {name for name, move in TRANSITIONS.items() if TaskState.CANCELED in move.sources} == {
         "retry",
         "redeliver",
-        "replace",
+        "sync",
     }
 
 
 def test_only_restarting_transitions_keep_the_state() -> None:
-    assert {name for name, move in TRANSITIONS.items() if move.target in move.sources} == {"move", "relink", "replace"}
+    assert {name for name, move in TRANSITIONS.items() if move.target in move.sources} == {"move", "relink", "sync"}
 
 
 @pytest.mark.parametrize("state", TaskState)

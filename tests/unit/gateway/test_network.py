@@ -179,6 +179,7 @@ async def test_connection_from_a_lost_address_is_not_reused(network: Network, mo
         for _ in range(2):
             await fetch(network, f"http://{address}/")
         assert len(connections) == 1
-        monkeypatch.setattr(network_module, "is_this_machine", lambda _: False)
+        can_send_from = network_module._can_send_from
+        monkeypatch.setattr(network_module, "_can_send_from", lambda source: can_send_from(("192.0.2.1", source[1])))
         assert await fetch(network, f"http://{address}/") == b"x"
         assert len(connections) == 2

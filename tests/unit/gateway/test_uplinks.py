@@ -16,7 +16,7 @@ from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
-from ariacluster_node.gateway.relay import RelayRequest, open_range
+from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
@@ -38,7 +38,8 @@ class LocalRelay:
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
         return {task_id: ["relay"] for task_id in task_ids}
 
-    async def open(self, node: str, task_id: str, request: RelayRequest) -> Body:
+    async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
+        assert isinstance(request, RelayRequest)
         try:
             return await open_range(Session(self._network, FakeClock(), [request.link], ["Via: 1"], {}, ()), request)
         except GatewayError as error:

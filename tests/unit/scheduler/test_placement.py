@@ -7,7 +7,7 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
-from ariacluster.domain.task import Failure, FailureKind, Task, TaskSpec
+from ariacluster.domain.task import Copy, CopyJob, Failure, FailureKind, GroupSpec, Task, TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
@@ -249,13 +249,25 @@ def test_fully_reserved_disk_only_takes_tasks_of_unknown_size() -> None:
     assert not over.has_space_for(task(size=1))
 
 
+def test_group_runs_where_the_least_has_to_be_delivered_although_that_node_is_busier() -> None:
+    copies = (
+        Copy(folder="a", job=CopyJob.DELIVERY, arrived_at=1),
+        Copy(folder="b", job=CopyJob.DELIVERY),
+        Copy(folder="c", job=CopyJob.RULE),
+    )
+    group = msgspec.structs.replace(task(), spec=TaskSpec(urls=(), group=GroupSpec()), copies=copies)
+    nodes = [node(name, load, slots=4) for load, name in enumerate("dcba")]
+    choices = [choose(group, nodes[:count]) for count in (2, 3, 4)]
+    assert [choice and choice.node for choice in choices] == ["c", "b", "a"]
+
+
 def test_failures_penalize_a_node() -> None:
     lost = Failure(attempt=1, node="a", at=0, kind=FailureKind.LOST, ran=5_000)
     gone = Failure(attempt=1, node="a", at=0, kind=FailureKind.LOST)
     wanted = task(prefer=GPU)
     for failures, worse in [((lost,), 1), ((gone,), 0), ((gone, gone), 1), ((lost, lost), 3)]:
-        assert penalties(msgspec.structs.replace(wanted, failures=failures), node("a")) == (worse, 1)
-        assert penalties(msgspec.structs.replace(wanted, failures=failures), node("b", tags=GPU)) == (0, 0)
+        assert penalties(msgspec.structs.replace(wanted, failures=failures), node("a")) == (worse, 1, 0)
+        assert penalties(msgspec.structs.replace(wanted, failures=failures), node("b", tags=GPU)) == (0, 0, 0)
 
 
 @pytest.mark.parametrize(

@@ -8,16 +8,15 @@ import pytest
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import parse_address
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
 from ariacluster.domain.task_validation import validate_task
-from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.sources.interface import Entry
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.system.clock import SystemClock
-from ariacluster_node.worker.attempt_results import download_failed
+from ariacluster_node.worker.group_origin import with_advice
 from tests.support.servers.scripted import Request, Response, Script, scripted
 
 SHA = "a" * 40
@@ -43,7 +42,8 @@ async def listed(tree: Script) -> list[Entry]:
         link, source = folder_links.resolve("hf://o/m", f"{server.url}/hub")
         spec, lister = TaskSpec(urls=(link,), group=GroupSpec(source=source)), SourceLister(network, SystemClock())
         try:
-            return (await lister.list_files(spec, local_servers=(server.address,))).entries
+            listing = await lister.list_files(spec, local_servers=(server.address,))
+            return [entry for _, entry in listing.entries]
         finally:
             await network.close()
 
@@ -128,7 +128,6 @@ def test_checksum_of_git_is_only_for_small_listed_files(file: Listed | None) -> 
 
 @pytest.mark.parametrize(("size", "code"), [(10**9, "failure.status"), (400 * 10**9, "failure.hub_size")])
 def test_status_400_is_explained_only_for_a_huge_file(size: int, code: str) -> None:
-    task = Task(id="1", seq=1, spec=TaskSpec(urls=(), listed=Listed(size=size)), created_at=0, updated_at=0)
+    group = Task(id="1", seq=1, spec=TaskSpec(urls=(), group=GroupSpec()), created_at=0, updated_at=0)
     error = status_error(400, "cdn.example", 0)
-    download = Download(gid="1", status="error", error_code=error.code, error_message=error.message)
-    assert download_failed(task, download).message.startswith(code)
+    assert with_advice(group, Entry(path="a", url="", size=size), error.code, error.message).startswith(code)

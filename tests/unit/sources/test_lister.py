@@ -7,11 +7,11 @@ import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import lister, walk
-from ariacluster_node.sources.interface import Entry
 from ariacluster_node.system.clock import SystemClock
 from tests.support.servers.scripted import Request, Response, Script, redirect, scripted
 
@@ -62,8 +62,8 @@ async def listed(
             )
         finally:
             await network.close()
-    assert all(entry.url.startswith(f"{server.url}/d/") for entry in found.entries)
-    return {entry.path: entry for entry in found.entries}
+    assert all(entry.url.startswith(f"{server.url}/d/") for _, entry in found.entries)
+    return {entry.path: entry for _, entry in found.entries}
 
 
 async def failure(script: Script, source: str = "") -> str:
@@ -227,8 +227,15 @@ async def test_busy_server_is_asked_again() -> None:
 
 
 async def test_only_selected_files_are_asked_for_their_size() -> None:
-    pages = {"/d/": index("a", "b", "gone"), "/d/a": Response(body=b"12"), "/d/b": Response(body=b"12")}
-    assert [one.size for one in (await listed(site(pages), exclude=("b",))).values()] == [2, None, None]
+    pages = {"/d/": index("a", "b", "gone"), "/d/a": Response(body=b"12")}
+    asked = []
+
+    def script(request: Request) -> Response:
+        asked.append(request.path)
+        return pages.get(request.path, Response(404))
+
+    assert [entry.size for entry in (await listed(script, exclude=("b",))).values()] == [2, None]
+    assert "/d/b" not in asked
 
 
 async def test_bucket_in_the_host_is_read_page_by_page() -> None:

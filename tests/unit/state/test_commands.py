@@ -11,7 +11,6 @@ from ariacluster_node.scheduler.placement import PREFETCH_TASKS
 from ariacluster_node.state import (
     cluster_commands,
     file_commands,
-    group_commands,
     log_codec,
     state_machine,
     task_commands,
@@ -33,7 +32,6 @@ from ariacluster_node.state.commands import (
 def test_every_command_has_a_handler_and_a_unique_tag() -> None:
     kinds = set(Command.__args__)
     handled = [*task_commands.HANDLERS, *file_commands.HANDLERS, *state_machine.HANDLERS]
-    handled += group_commands.HANDLERS.keys() - state_machine.TASK_HANDLERS.keys()
     assert (kinds, len(kinds)) == (set(handled), len(handled))
     assert set(task_commands.HANDLERS) <= set(TaskCommand.__args__) <= kinds - set(cluster_commands.HANDLERS)
     assert len({msgspec.inspect.type_info(kind).tag for kind in kinds}) == len(kinds)  # type: ignore[attr-defined]

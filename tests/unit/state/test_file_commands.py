@@ -18,7 +18,7 @@ from ariacluster_node.state.commands import (
     Complete,
     DropCopy,
     Edit,
-    LoseFiles,
+    FinishDelivery,
     Proposal,
     Retry,
     Submit,
@@ -109,7 +109,7 @@ def test_report_about_an_earlier_download_is_refused() -> None:
 
 def test_completion_is_recorded_once_at_the_arrival() -> None:
     cluster = downloaded(deliver_to="b")
-    assert cluster.apply(LoseFiles("t")) == ["conflict"]
+    assert (cluster.apply(FinishDelivery("t")), cluster.task.state) == ([None], TaskState.DELIVERING)
     assert Kind.TASK_COMPLETED not in [entry.kind for entry in cluster.state.history.entries]
     cluster.settle()
     edit(cluster, deliver_to="c")
@@ -120,9 +120,9 @@ def test_completion_is_recorded_once_at_the_arrival() -> None:
 def test_attempt_that_loses_its_files_twice_fails_once() -> None:
     cluster = downloaded(deliver_to="b")
     cluster.report("a", CopyState.DAMAGED)
-    assert cluster.apply(LoseFiles("t"), Complete("t", 1, RESULT)) == [None, None]
+    assert cluster.apply(FinishDelivery("t"), Complete("t", 1, RESULT)) == [None, None]
     cluster.report("a", CopyState.DAMAGED)
-    assert cluster.apply(LoseFiles("t")) == [None]
+    assert cluster.apply(FinishDelivery("t")) == [None]
     assert (cluster.task.attempt, cluster.task.failed_attempts) == (1, 1)
 
 
@@ -132,7 +132,7 @@ def test_removing_the_target_does_not_complete_a_task_without_files(left: CopySt
     cluster.report("a", left)
     spec = cluster.task.spec
     without_target = Edit("t", replace(spec, deliver_to=None), spec_hash(spec))
-    assert cluster.apply(without_target, LoseFiles("t"), without_target) == ["conflict", None, None]
+    assert cluster.apply(without_target, FinishDelivery("t"), without_target) == ["conflict", None, None]
     assert cluster.task.state is TaskState.PENDING
 
 
@@ -219,7 +219,7 @@ def test_largest_reports_fit_into_a_log_entry(length: int) -> None:
 def test_files_lost_before_delivery_do_not_use_up_the_only_try() -> None:
     cluster = downloaded(deliver_to="b", from_rpc=True, options={"max-tries": "1"})
     cluster.report("a", CopyState.DAMAGED)
-    assert cluster.apply(LoseFiles("t"), Assign("t", 2, "a", ""), Complete("t", 2, RESULT)) == [None] * 3
+    assert cluster.apply(FinishDelivery("t"), Assign("t", 2, "a", ""), Complete("t", 2, RESULT)) == [None] * 3
     cluster.report("a", CopyState.DAMAGED)
-    assert cluster.apply(LoseFiles("t")) == [None]
+    assert cluster.apply(FinishDelivery("t")) == [None]
     assert cluster.task.state is TaskState.FAILED

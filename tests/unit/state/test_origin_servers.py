@@ -44,11 +44,11 @@ def test_origins_of(urls: tuple[str, ...], origins: tuple[str, ...]) -> None:
 def test_fast_path_gives_the_same_origins(url: str) -> None:
     try:
         with patch.object(origin_servers, "_PLAIN", NEVER):
-            text = origin_servers._origin_of(url)
+            text = origin_servers.origin_of(url)
     except ValueError:
         assert not origin_servers._PLAIN.match(url)
     else:
-        assert origin_servers._origin_of(url) == text
+        assert origin_servers.origin_of(url) == text
 
 
 @pytest.mark.parametrize(

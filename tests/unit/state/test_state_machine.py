@@ -24,23 +24,20 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import DayUsage
-from ariacluster_node.state import group_commands
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
-    AbandonGroup,
     Admit,
     Assign,
     Cancel,
     CancelCopy,
-    CloseGroup,
     Command,
     Complete,
     CompleteEarlier,
-    ConfirmGroup,
     Dismiss,
     Drain,
     DropCopy,
     Edit,
+    Expire,
     Fail,
     FinishDelivery,
     HandoffDone,
@@ -51,12 +48,10 @@ from ariacluster_node.state.commands import (
     ImportTask,
     ImportUsage,
     Invite,
-    LoseFiles,
     MarkLost,
     MarkNotified,
     MergeInto,
     Move,
-    OpenGroup,
     Pause,
     Proposal,
     RecordDocument,
@@ -72,7 +67,6 @@ from ariacluster_node.state.commands import (
     ReleaseVote,
     Relink,
     Remove,
-    ReplaceFile,
     ReportCopy,
     Resume,
     Retry,
@@ -88,6 +82,7 @@ from ariacluster_node.state.commands import (
     Start,
     StopSeeding,
     Submit,
+    Sync,
     Undrain,
     Unregister,
     UpdateSettings,
@@ -396,9 +391,8 @@ EVERY = [
     SetCheckpoint("t", "a", Checkpoint(5, b"x")),
     SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), RecordShare("t", 5), Dismiss("t"), UseOrigin("t", 1, ""),
     Verify("t"), WantCopy("t", "a", CopyJob.USER), CancelCopy("t", "a", CopyJob.USER), DropCopy("t", "a", ("b",)),
-    ReportCopy(task="t", folder="a", manifest="", expected=0, state=CopyState.STORED), FinishDelivery("t"), LoseFiles("t"),
-    SetFolder("a", "f", False), OpenGroup("t", 1), CloseGroup("t", 0), AbandonGroup("t", 0),
-    ConfirmGroup("t", 0), ReplaceFile("t", TaskSpec(urls=()), 0),
+    ReportCopy(task="t", folder="a", manifest="", expected=0, state=CopyState.STORED), FinishDelivery("t"),
+    SetFolder("a", "f", False), Sync("t", SPEC, 0),
     Register(ANN), Unregister("a"), ImportMember(BOB), MarkLost("a", 5), ReleaseVote("a"), Drain("a", 5),
     Undrain("a"),
     RecordLeader("a", 7), SetNodeLimits("a", NodeLimits(slots=1)), UpdateSettings(ClusterSettings(min_free=5)),
@@ -406,12 +400,12 @@ EVERY = [
     ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"), RecordSeeding("t", 1, 5, 5), StopSeeding("t"),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
-    RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True),
+    RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True), Expire("t"),
 ]  # fmt: skip
 
 
 def test_command_list_is_complete() -> None:
-    assert {type(command) for command in EVERY} == {*HANDLERS, *TASK_HANDLERS, *group_commands.HANDLERS}
+    assert {type(command) for command in EVERY} == {*HANDLERS, *TASK_HANDLERS}
 
 
 @pytest.mark.parametrize("command", EVERY, ids=lambda command: type(command).__name__)

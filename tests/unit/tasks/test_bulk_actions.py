@@ -7,8 +7,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import FileEntry, Result, TaskSpec, TaskState
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.state.commands import Assign, Complete, Pause, Submit
-from ariacluster_node.tasks.bulk_actions import MAX_REPORTED
-from ariacluster_node.tasks.fan_out import CHUNK_SIZE
+from ariacluster_node.tasks.bulk_actions import CHUNK_SIZE, MAX_REPORTED
 from tests.support.fakes.site import FakeSite, SiteNode
 
 IDS = [f"{n:016x}" for n in range(4)]

@@ -258,7 +258,7 @@ async def test_unused_indexes_are_dropped(site: FakeSite, listing: TaskQuery) ->
     task_index = listing._task_index
     site.clock.advance(task_index_module.KEEP_S + 1)
     await site.commit(Pause(task_id(1)))
-    assert not task_index._search.by_seq and not task_index._orders[query_module.ROWS, "name"]._sorted
+    assert not task_index._search.by_seq and not task_index._orders["name"]._sorted
     assert await found(listing, sort="name", q="iso") == "20"
 
 

@@ -1,22 +1,31 @@
-"""Check boxes as patterns, and links that may be folders."""
+"""Check boxes as patterns, links that may be folders, and the actions and files of a group."""
 
-from itertools import combinations
+from itertools import combinations, cycle
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import selector
-from ariacluster.protocol.groups import Changes, GroupPreview
-from ariacluster_node.groups.preview import tree_of
-from ariacluster_node.sources.interface import Entry
-from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns
+from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult, Paths
+from ariacluster.protocol.resources import GroupResource, TaskFileResource, TaskFilesResource, TaskResource
+from ariacluster_node.groups.preview import Tree
+from ariacluster_ui.pages.group_files import GroupFiles
+from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, result_text
 from ariacluster_ui.presenters.link_check import check_text
+from ariacluster_ui.presenters.tasks import detail_row
+from tests.support.resources import task
 
 PATHS = ["*.bin", "a.bin", "a/[1].bin", "a/1.bin", "a/b/?.txt", "a/b/c.bin", "ab/d.bin"]
 
 
 async def choices(paths: list[str], shown: int | None = None) -> list[Choice]:
-    tree, count = (await tree_of(Entry(path=path, url="", size=1) for path in paths))[:shown], len(paths)
+    folder = Tree()
+    for path in paths:
+        folder.add(Entry(path=path, url="", size=1))
+    tree, count = folder.entries()[:shown], len(paths)
     return choices_of(
         GroupPreview(name="", folder="", source="", file_count=count, total_bytes=count, tree=tree, changes=Changes())
     )
@@ -58,3 +67,52 @@ def test_only_a_single_link_is_offered_as_a_folder() -> None:
     assert check_text("hf://org/model")["only_link"]["is_model"]
     mixed = check_text("hf://org/model\nhttp://a.example/pub/")
     assert (mixed["only_link"], mixed["links"], mixed["invalid"]) == (None, 1, 1)
+
+
+def failed_group(completed: int, failed: int, **changes: Any) -> TaskResource:
+    counts = {status: count for status, count in {"completed": completed, "failed": failed}.items() if count}
+    return task(
+        1, status="failed", group=GroupResource(file_count=completed + failed, files_by_status=counts), **changes
+    )
+
+
+@pytest.mark.parametrize(
+    ("group", "actions"),
+    [
+        (failed_group(5, 100), ["retry", "exclude_failed"]),
+        (failed_group(5, 101), ["retry"]),
+        (failed_group(0, 3), ["retry"]),
+        (failed_group(5, 0, needs_login=True), ["log_in", "retry"]),
+        (failed_group(5, 0, needs_link=True), ["retry"]),
+    ],
+)
+def test_failed_group_offers_what_may_complete_it(group: TaskResource, actions: list[str]) -> None:
+    row = detail_row(group)
+    assert row["advice"]["actions"] == actions
+    assert "log_in" in row["actions"] and "relink" not in row["actions"]
+
+
+def test_adding_again_says_what_it_has_changed() -> None:
+    def text(changes: Changes, *keepers: str) -> str:
+        return result_text(GroupResult(task=task(1, name="llama"), changes=changes, new_keepers=list(keepers)))
+
+    assert text(Changes()) == "No new files for llama"
+    assert text(Changes(), "laptop") == "llama will also be kept on laptop"
+    assert text(Changes(dropped=Paths(count=2))) == "llama no longer needs 2 files"
+
+
+async def test_rare_files_of_a_large_group_are_found_but_refreshed_less_often() -> None:
+    file = TaskFileResource(index=25_000, path="", name="set/a/b", length=1, available=0, status="downloading")
+    pages = [TaskFilesResource(id="", next_after=after) for after in (10_000, 20_000)]
+    layout, group = MagicMock(), task(1, name="set", status="downloading")
+    requests = layout.store.client.files = AsyncMock(
+        side_effect=cycle([*pages, TaskFilesResource(id="", files=[file])])
+    )
+    files = GroupFiles(layout)
+    await files.show(group, {"show": "downloading"})
+    assert [row["path"] for row in layout.send.call_args.args[0]["rows"]] == ["a/b"]
+    assert [call.kwargs["after"] for call in requests.call_args_list] == [0, 10_000, 20_000]
+    requests.reset_mock()
+    for number in range(1, 31):
+        await files.refresh(task(1, name="set", status="downloading", completed_bytes=number))
+    assert requests.call_count == 30

@@ -18,7 +18,7 @@ from ariacluster_ui.actions.task_dialogs import parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row
+from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
 from ariacluster_ui.uploads import Uploads, to_base64
@@ -128,11 +128,9 @@ class AddDialog:
             with suppress(AriaClusterError):  # the group is added anyway
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
             ui.navigate.to(f"/tasks/{result.task.id}")
-        changes = result.changes
-        count = changes.new.count + changes.retried.count + (changes.changed.count if request.replace else 0)
         self._layout.send({"type": "add_result", "rejected": []})
         self._layout.toast(
-            t("folder.added" if count else "folder.nothing_new", name=result.task.name, n=count),
+            result_text(result, replace=request.replace),
             tone="ok",
             undo=(lambda: client.remove(result.task.id)) if result.created else None,
         )

@@ -1,11 +1,13 @@
 """Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery, sync."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import msgspec
 import segno
 
+from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task import PRIORITIES
@@ -29,8 +31,8 @@ from ariacluster_ui.dialog import (
 )
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.presenters.allowed_actions import ACTIONS
-from ariacluster_ui.presenters.groups import change_rows
+from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
+from ariacluster_ui.presenters.groups import change_rows, path_in_group, result_text
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings
 
@@ -47,18 +49,19 @@ class TaskDialogs(TaskActions):
         super().__init__(layout)
         self._current_task = current_task
 
-    async def handle(self, action: str) -> None:
+    async def handle(self, action: str, *, file: int = 0) -> None:
+        """`file`: the number of the only file to share."""
         task = self._current_task()
         if task is None or action not in ACTIONS:
             return
-        dialogs = {
+        dialogs: dict[str, Callable[[TaskResource], None]] = {
             "move": self.move,
             "relink": self.relink,
             "log_in": self.trust,
             "trust": self.trust,
             "edit": self.edit,
             "edit_delivery": self.edit_delivery,
-            "share": self.share,
+            "share": partial(self.share, file=file),
             "copy": self.copy,
             "add_folder": self.add_folder,
         }
@@ -67,6 +70,9 @@ class TaskDialogs(TaskActions):
             dialog(task)
         elif action == "sync":
             await self.sync(task)
+        elif action == "exclude_failed":
+            with self._layout.showing_errors():
+                await self.exclude_failed(task)
         else:
             await self.run(action, OneTask(task))
 
@@ -81,7 +87,7 @@ class TaskDialogs(TaskActions):
         client, heading = self._layout.store.client, t("folder.sync", name=task.name)
         waiting = open_dialog(heading, t("folder.listing"))
         try:
-            changes = (await client.sync_group(task.id, SyncRequest(replace=replace, force=force))).changes
+            result = await client.sync_group(task.id, SyncRequest(replace=replace, force=force))
         except AriaClusterError as error:
             with self._layout.client.content:
                 open_dialog(
@@ -94,21 +100,39 @@ class TaskDialogs(TaskActions):
         finally:
             if not waiting.is_deleted:
                 waiting.delete()
-        count, changed = changes.new.count + changes.retried.count, changes.changed.count
+        changed = result.changes.changed.count
         with self._layout.client.content:  # the user may have left the page
             if replace:
                 self._layout.toast(t("folder.replacing", name=task.name), tone="ok")
             else:
                 open_dialog(
                     heading,
-                    t("folder.added" if count else "folder.nothing_new", name=task.name, n=count),
-                    fields=[{"name": "changes", "type": "changes", "rows": change_rows(changes)}],
+                    result_text(result),
+                    fields=[{"name": "changes", "type": "changes", "rows": change_rows(result.changes)}],
                     action=t("folder.replace", n=changed) if changed else "",
                     submit=lambda _: self.sync(task, replace=True),
                     cancel=t("folder.keep"),
                     danger=bool(changed),
                 )
         await self.on_change()
+
+    async def exclude_failed(self, task: TaskResource) -> None:
+        """Name the failed files of a group, and offer to complete it without them."""
+        client, paths = self._layout.store.client, list[str]()
+        async for page in client.file_pages(task.id, status="failed"):
+            paths += [path_in_group(task, file) for file in page.files]
+            if len(paths) > MAX_EXCLUDED_FILES:
+                raise InvalidInput("folder.exclude.too_many")
+
+        async def submit(_: dict[str, Any]) -> None:
+            request = SyncRequest(exclude=[path_patterns.escape(path) for path in paths])
+            await self._finish(client.sync_group(task.id, request), t("folder.exclude.done", name=task.name))
+
+        rows = [{"kind": "failed", "count": len(paths), "size": 0, "paths": paths}]
+        fields = [{"name": "changes", "type": "changes", "rows": rows}]
+        heading, text, action = t("folder.exclude.title"), t("folder.exclude.text"), t("folder.exclude.action")
+        with self._layout.client.content:
+            open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     def move(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
@@ -142,14 +166,14 @@ class TaskDialogs(TaskActions):
         if field is not None:
             open_dialog(heading, text, action=action, submit=submit, fields=[*fields, field])
 
-    def share(self, task: TaskResource) -> None:
+    def share(self, task: TaskResource, *, file: int = 0) -> None:
         async def submit(values: dict[str, Any]) -> None:
             client = self._layout.store.client
             if values.get("revoke"):
                 await self._finish(client.revoke_links(task.id), t("task.share.revoked", name=task.name))
                 return
             lifetime = str(values.get("lifetime"))
-            link = await client.share(task.id, ShareRequest(expires_in=LINK_LIFETIMES[lifetime]))
+            link = await client.share(task.id, ShareRequest(file=file, expires_in=LINK_LIFETIMES[lifetime]))
             fields = [link_field("link", link.url, segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2))]
             heading, text = t("task.share.ready"), t(f"task.share.until.{lifetime}")
             with self._layout.client.content:
@@ -161,7 +185,8 @@ class TaskDialogs(TaskActions):
             button_field("revoke", t("task.share.revoke"), t("task.share.revoke_help")),
         ]
         action = t("task.share.create")
-        open_dialog(t("task.share.title"), t("task.share.text"), action=action, submit=submit, fields=fields)
+        key = "task.share.file" if file else "task.share"
+        open_dialog(t(f"{key}.title"), t(f"{key}.text"), action=action, submit=submit, fields=fields)
 
     def relink(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
@@ -225,7 +250,7 @@ class TaskDialogs(TaskActions):
             text_field("max_attempts", t("task.edit.attempts"), str(task.max_attempts)),
             *(_limit_field(name, task.options) for name in (LIMITS if is_torrent else [DOWNLOAD_LIMIT])),
         ]
-        if task.group or task.parent:  # the folder has to stay whole
+        if task.group:  # the folder has to stay whole
             fields = [field for field in fields if field["name"] != "dir"]
         elif not (is_torrent or task.document):  # these name their own files
             fields.insert(0, text_field("out", t("add.file_name"), task.name))
@@ -238,15 +263,17 @@ class TaskDialogs(TaskActions):
                 deliver_to=str(values.get("deliver_to", "")) or None,
                 copies="all" if copies == "all" else _parse_number(copies, "copies") if copies else None,
             )
+            if task.group and not patch.deliver_to:
+                patch = TaskPatch(copies=patch.copies)
             await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
 
         names = {node.id: node.name for node in self._layout.store.nodes.values() if not node.witness}
-        target, copies = task.deliver_to or "", str(task.copies or "")
+        # A target only adds a keeper to a group. The previous one may have lost the group in a move.
+        target = "" if task.group else task.deliver_to or ""
+        copies = str(task.copies or "")
         nodes = {node: name for node, name in sorted(names.items(), key=lambda one: one[1]) if name != target}
         everywhere = {"all": t("task.delivery.all")}
         targets = nodes | {target: names.get(target, target), "": t("task.delivery.none")} | everywhere
-        if task.group:
-            del targets[""]  # some node has to get the whole folder
         numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere
         fields = [
             select_field("deliver_to", t("task.deliver_to"), target, targets),

@@ -55,12 +55,12 @@ DOWNLOADS = ListKind("nav.tasks", partial(TaskList, allowed=ALLOWED_ACTIONS), li
 FILES = ListKind("nav.files", partial(FileList, allowed=FILE_ACTIONS), file_query, file_row)
 
 
-def list_routes(layout: Layout, actions: ListActions) -> dict[str, Callable[..., Any]]:
-    def build(kind: ListKind) -> None:
-        layout.start_page(t(kind.title))
-        layout.tab.page_message = TasksPage(layout, actions, kind).changes
-
-    return {"/tasks": lambda: build(DOWNLOADS), "/files": lambda: build(FILES)}
+def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
+    actions = ListActions(layout)
+    return {
+        "/tasks": lambda: TasksPage(layout, actions, DOWNLOADS),
+        "/files": lambda: TasksPage(layout, actions, FILES),
+    }
 
 
 async def add_preview(layout: Layout, prefix: str) -> None:
@@ -89,14 +89,13 @@ def _preview_row(task: TaskResource, prefix: str) -> str:
 
 
 class TasksPage:
-    """The list in one tab. With the id of a `group`, it lists the files of that group."""
+    """The list in one tab."""
 
-    def __init__(self, layout: Layout, actions: ListActions, kind: ListKind, group: str = "") -> None:
+    def __init__(self, layout: Layout, actions: ListActions, kind: ListKind) -> None:
         self._kind = kind
-        self._group = group
         self._layout = layout
         self._actions = actions
-        self._query: dict[str, Any] = kind.query({}) | {"group": group}
+        self._query = kind.query({})
         self._view_number = 0
         """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
         self._request_count = 0
@@ -108,6 +107,8 @@ class TasksPage:
         self._sent_page: dict[str, Any] = {}
         self._revision: int | None = None
         actions.on_change = self._refresh
+        layout.start_page(t(kind.title))
+        layout.tab.page_message = self._changes
         self._list = kind.component(
             actions={name: action._asdict() for name, action in ACTIONS.items()},
             icons=STATUS_ICONS,
@@ -123,7 +124,7 @@ class TasksPage:
         view = dict(event.args)
         number = view.get("number")
         self._view_number = number if isinstance(number, int) else 0
-        self._query = self._kind.query(view) | {"group": self._group}
+        self._query = self._kind.query(view)
         await self._refresh()
 
     async def _refresh_if_changed(self) -> None:
@@ -154,7 +155,7 @@ class TasksPage:
         self._tasks.replace(tasks[: self._query["limit"]])
         rows = self._rows()
         self._send_page(number, rows, max(0, page.total - hidden))
-        await self._layout.watch_tasks(filter(None, [*rows, self._group]))
+        await self._layout.watch_tasks(rows)
 
     def _send_page(self, number: int, rows: dict[str, dict[str, Any]], total: int) -> None:
         """Send a new view as a whole; of a view that the browser has, only what has changed."""
@@ -165,7 +166,7 @@ class TasksPage:
             self._layout.send({"type": "tasks_page", "new_view": new_view, "rows": changes, **page})
             self._sent_rows, self._sent_view, self._sent_page = rows, number, page
 
-    def changes(self) -> str | None:
+    def _changes(self) -> str | None:
         """Called once per second: return the changes of the rows on the page."""
         if self._list.is_deleted:
             return None

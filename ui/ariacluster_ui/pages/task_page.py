@@ -1,4 +1,4 @@
-"""`/tasks/{id}`: progress, pieces, files, links, failures and history of one download; the files of a group."""
+"""`/tasks/{id}`: progress, pieces, files, links, failures and history of one download."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -9,13 +9,12 @@ from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.protocol.resources import LiveResource, TaskResource
-from ariacluster_ui.actions.selected_tasks import ListActions
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
 from ariacluster_ui.dialog import files_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.pages.task_list import DOWNLOADS, TasksPage, list_routes
+from ariacluster_ui.pages.group_files import GroupFiles
 from ariacluster_ui.presenters.activity import event_row
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import detail_row, file_list_warnings, live_row
@@ -28,21 +27,17 @@ MAX_HISTORY = 100
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
-    """Include the lists, because they share the tab's pending removals with the list on a group's page."""
-    actions = ListActions(layout)
-
     def page(ref: str) -> None:
-        TaskPage(layout, ref, actions)
+        TaskPage(layout, ref)
 
-    return list_routes(layout, actions) | {"/tasks/{ref}": page}
+    return {"/tasks/{ref}": page}
 
 
 class TaskPage:
     """The page of one download in one tab."""
 
-    def __init__(self, layout: Layout, ref: str, file_actions: ListActions) -> None:
+    def __init__(self, layout: Layout, ref: str) -> None:
         self._layout = layout
-        self._file_actions = file_actions
         self._ref = ref
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
@@ -59,10 +54,12 @@ class TaskPage:
         self._header = layout.start_page(title, back="/tasks", back_text=t("nav.tasks"))
         self._dialogs = TaskDialogs(layout, lambda: self._task)
         self._dialogs.on_change = self._show_change
+        self._group_files = GroupFiles(layout)
         self._detail = TaskDetail(icons={name: action.icon for name, action in ACTIONS.items()})
         self._detail.on("ready", self._send_all)
         self._detail.on("action", self._run_action)
         self._detail.on("find", self._find_files)
+        self._detail.on("files", self._change_file_view)
         self._detail.on("choose", lambda: self._dialogs.choose_files(self._live))
         self._detail.on("start", lambda event: self._dialogs.start_with_files(self._live, event.args))
         self._placeholder = ui.element("div")
@@ -88,22 +85,7 @@ class TaskPage:
         self._header.props["title"] = task.name
         await self._layout.watch_tasks([task.id])
         self._layout.tab.page_message = self._changes
-        if task.parent:
-            self._header.props.update(back=f"/tasks/{task.parent.id}", backText=task.parent.name)
-        if task.group:
-            self._list_files(task)
         await self._refresh()
-
-    def _list_files(self, group: TaskResource) -> None:
-        with self._detail:
-            files = TasksPage(self._layout, self._file_actions, DOWNLOADS, group.id)
-
-        def changes() -> str | None:
-            if self._changes():  # a push has room for only one message of the page
-                self._send_task()
-            return files.changes()
-
-        self._layout.tab.page_message = changes
 
     async def _read(self) -> TaskResource:
         task = await self._layout.store.client.task(self._ref)
@@ -111,7 +93,11 @@ class TaskPage:
         return task
 
     async def _run_action(self, event: Any) -> None:
-        await self._dialogs.handle(str(event.args.get("action")))
+        await self._dialogs.handle(str(event.args.get("action")), file=int(event.args.get("file", 0)))
+
+    async def _change_file_view(self, event: Any) -> None:
+        if (task := self._task) is not None:
+            await self._group_files.show(task, dict(event.args))
 
     def _find_files(self, event: Any) -> None:
         self._search = str(event.args.get("text"))
@@ -159,14 +145,17 @@ class TaskPage:
         with suppress(AriaClusterError):  # the layout shows that the node is unreachable
             try:
                 await self._send_history(task)
-                await self._send_details(task)
+                if task.group:
+                    await self._group_files.refresh(task)
+                else:
+                    await self._send_details(task)
             except NotFound:
                 self._layout.send({"type": "task_removed"})
 
     async def _send_details(self, task: TaskResource) -> None:
         runs = task.status == "downloading" or task.seeding == "active"
         version = (task.status, task.seeding, task.dir, task.options, task.file_choice, task.files)
-        if task.group or (not runs and version == self._details_version):
+        if not runs and version == self._details_version:
             return
         live = self._live = await self._layout.store.client.task_details(task.id)
         if version != self._details_version:

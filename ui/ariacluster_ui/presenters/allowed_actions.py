@@ -41,6 +41,7 @@ ACTIONS: dict[str, Action] = {
     "edit_delivery": Action("pencil", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
     "sync": Action("refresh-cw", form=True, bulk=False),
+    "exclude_failed": Action("check", form=True, bulk=False),
     "add_folder": Action("folder", form=True, bulk=False),
     "keep": Action("check", bulk=False),
     "log_in": Action("log-in", form=True, bulk=False),
@@ -67,18 +68,28 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
 }
 """By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
 
+GROUP_ACTIONS = (
+    *("pause", "resume", "redownload", "retry", "exclude_failed", "cancel_copies", "sync", "log_in", "edit"),
+    *("share", "copy", "move", "verify", "edit_delivery", "cancel", "remove", "delete"),
+)
+"""All that a group can have, the most common action first."""
+
+MAX_EXCLUDED_FILES = 100
+"""A group can be completed without this many failed files. Each becomes a pattern, and their total length is limited."""
+
 
 def allowed_actions(task: TaskResource) -> list[str]:
     """Return the actions that the status of a task and its copies allow."""
-    if task.group:
-        return _group_actions(task, task.group)
+    actions = _task_actions(task)
+    return _group_actions(task, task.group, actions) if task.group else actions
+
+
+def _task_actions(task: TaskResource) -> list[str]:
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
     if task.is_folder_link:
         actions.insert(0, "add_folder")
     if task.needs_login:
         actions.insert(0, "log_in")
-    if task.parent:  # its group decides where it is kept
-        actions = [action for action in actions if action != "edit_delivery" and not (action == "move" and task.result)]
     if task.status == "completed" and task.can_cancel_copies:
         actions.insert(0, "cancel_copies")
     if task.seeding:
@@ -92,27 +103,19 @@ def allowed_actions(task: TaskResource) -> list[str]:
     return ["redownload" if task.has_lost_files else "retry", *actions] if task.can_retry_copies else actions
 
 
-def _group_actions(task: TaskResource, group: GroupResource) -> list[str]:
-    """Return the actions that some of the files allow, and those for the whole folder once a node has it."""
-    of_files = {
-        action for state, count in group.files_by_status.items() if count for action in ALLOWED_ACTIONS.get(state, ())
-    }
-    applies = {
-        "pause": "pause" in of_files,
-        "resume": "resume" in of_files,
-        "redownload": task.has_lost_files,
-        "retry": "retry" in of_files or (task.can_retry_copies and not task.has_lost_files),
-        "cancel_copies": task.status == "completed" and task.can_cancel_copies,
-        "sync": bool(task.urls),
-        "edit": "edit" in of_files,
-        **dict.fromkeys(("share", "copy", "move"), task.status == "completed" and bool(task.locations)),
-        "verify": "verify" in of_files,
-        "edit_delivery": True,
-        "cancel": "cancel" in of_files,
-        "remove": True,
-        "delete": "delete" in of_files,
-    }
-    return [action for action in applies if applies[action]]
+def _group_actions(task: TaskResource, group: GroupResource, actions: list[str]) -> list[str]:
+    """Adapt the `actions` of any task to a group, which has finished files before it is completed."""
+    offered = {*actions, "edit_delivery"}
+    has_files = "completed" in group.files_by_status
+    if task.urls:
+        offered.add("sync")
+    if has_files:
+        offered.add("delete")
+    if task.status == "failed":
+        offered.add("log_in")
+        if has_files and 0 < group.files_by_status.get("failed", 0) <= MAX_EXCLUDED_FILES:
+            offered.add("exclude_failed")
+    return [action for action in GROUP_ACTIONS if action in offered]
 
 
 def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
@@ -132,7 +135,6 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
         node=view["node"] or None,
         tag=list(view["tags"]),
         q=str(view["q"]).strip(),
-        group=view.get("group", ""),
         **view.get("files", {}),
     )
 

@@ -1,13 +1,15 @@
-"""The preview of a folder as rows with check boxes, the patterns for the checked ones, and the changes of a group."""
+"""The preview of a folder as rows with check boxes, the patterns for the checked ones, and a group's changes and files."""
 
-from collections.abc import Collection, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, NamedTuple, Self
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.messages import message_or_text
-from ariacluster.protocol.groups import Changes, GroupPreview
+from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
+from ariacluster.protocol.resources import FILE_STATES, TaskFileResource, TaskResource
 from ariacluster_ui.i18n import t
+from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS
 
 
 class Choice(NamedTuple):
@@ -84,7 +86,7 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
         "folder": preview.folder,
         "listing": preview.listing,
         "excluded": preview.excluded_count,
-        "target": t("add.deliver_to.all") if preview.deliver_to_name == "all" else preview.deliver_to_name,
+        "keepers": ", ".join(preview.keepers),
         "free": preview.free_bytes,
         "space_problem": message_or_text(
             preview.space_problem_code, preview.space_problem_values, preview.space_problem
@@ -95,12 +97,63 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
     }
 
 
+def result_text(result: GroupResult, *, replace: bool = False) -> str:
+    """Say what adding or synchronizing a group has done."""
+    name, changes = result.task.name, result.changes
+    if result.new_keepers:
+        return t("folder.new_keepers", name=name, nodes=result.new_keepers)
+    if count := changes.new.count + changes.retried.count + (changes.changed.count if replace else 0):
+        return t("folder.added", name=name, n=count)
+    if changes.dropped.count:
+        return t("folder.dropped", name=name, n=changes.dropped.count)
+    return t("folder.nothing_new", name=name)
+
+
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
     """Return a row per kind of change, for `controls/group_changes.js`."""
     named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
-    named["renamed"] = changes.renamed
+    named |= {"dropped": changes.dropped, "renamed": changes.renamed}
     rows = [(kind, files.count, files.total_bytes, files.paths) for kind, files in named.items()]
     rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
     rows.append(("unverified", changes.unverified_count, 0, []))
     rows.append(("mixed", changes.mixed_count, 0, []))
     return [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]
+
+
+class FileView(NamedTuple):
+    """The files of a group that the user wants to see."""
+
+    number: object
+    """The browser's number for this view, by which it recognizes late answers."""
+    status: str
+    """Empty for all files."""
+    words: frozenset[str]
+    """Each of them must be in a file's path."""
+    after: int
+    """The number of the last file on the previous page."""
+
+    @classmethod
+    def parse(cls, view: Mapping[str, Any]) -> Self:
+        """Read the view in a URL. Invalid values are ignored."""
+        after = view.get("after")
+        return cls(
+            number=view.get("number"),
+            status=view["show"] if view.get("show") in FILE_STATES else "",
+            words=frozenset(str(view.get("q") or "")[:MAX_SEARCH_CHARS].lower().split()),
+            after=max(0, after) if isinstance(after, int) else 0,
+        )
+
+
+def path_in_group(group: TaskResource, file: TaskFileResource) -> str:
+    return file.name.removeprefix(f"{group.name}/")
+
+
+def group_file_row(group: TaskResource, file: TaskFileResource) -> dict[str, Any]:
+    return {
+        "number": file.index,
+        "path": path_in_group(group, file),
+        "length": file.length,
+        "done": file.available,
+        "status": file.status,
+        "error": message_or_text(file.error_code, file.error_values, file.error),
+    }

@@ -59,8 +59,7 @@ def stats_row(node: NodeResource) -> dict[str, Any]:
 def node_task_rows(node: NodeResource, tasks: list[TaskResource], now: float) -> list[dict[str, Any]]:
     """Return the downloads that run on the node. While it drains: those that it waits for, each with the `reason`."""
     if node.drain_until is None:
-        here = (task for task in tasks if task.group or task.node_id == node.id)
-        return [short_row(task) for task in here if task.status == "downloading"]
+        return [short_row(task) for task in tasks if task.status == "downloading" and task.node_id == node.id]
     staying = "drain.waits.finish" if node.drain_until.timestamp() > now else "drain.waits.node"
     return [
         short_row(task)

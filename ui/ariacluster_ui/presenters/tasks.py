@@ -80,7 +80,7 @@ def short_row(task: TaskResource) -> dict[str, Any]:
     return {
         "id": task.id,
         "name": task.name,
-        "node": task.locations[0].node.id if task.group and task.locations else task.node_id,
+        "node": task.node_id,
         "done": done,
         "total": task.total_bytes,
         "speed": speed,
@@ -131,7 +131,8 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         and not task.reason_code.startswith(FILE_REASON_PREFIXES),
         "copies": copy_rows(task),
         "wanted_copies": task.copies,
-        "deliver_to": task.deliver_to,
+        "deliver_to": None if task.group else task.deliver_to,
+        "keepers": [node.name for node in task.group.keepers] if task.group else [],
         "advice": _advice(task),
         "file_choice": task.file_choice,
         "connections": task.connections,
@@ -144,7 +145,6 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "checksum": task.checksum,
         "info_hash": task.info_hash,
         "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
-        "has_history": not task.parent,
         "source": task.group and {name: getattr(task.group, name) for name in ("revision", "include", "exclude")},
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
@@ -302,18 +302,27 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
         return {"text": "task.advice.folder", "actions": ["add_folder", "keep"]}
     if task.has_lost_files:
         return {"text": "task.advice.lost", "actions": ["redownload", "remove"]}
-    if task.group and "retry" not in allowed_actions(task):
-        return None
     if task.login_host:
         return {"text": "task.advice.trust", "actions": ["trust"]}
+    if task.group:
+        return _group_advice(task)
     if task.needs_login:
         return {"text": "task.advice.log_in", "actions": ["log_in", "relink"]}
     if task.can_keep:
         return {"text": "task.advice.keep", "actions": ["relink", "keep"]}
     if task.needs_link:
         return {"text": "task.advice.link", "actions": ["relink"]}
-    text = "task.advice.retry" if task.data_node or task.group else "task.advice.start_over"
+    text = "task.advice.retry" if task.data_node else "task.advice.start_over"
     return {"text": text, "actions": ["retry"]} if task.status == "failed" else None
+
+
+def _group_advice(task: TaskResource) -> dict[str, Any] | None:
+    if task.status != "failed":
+        return None
+    actions = [action for action in allowed_actions(task) if action in ("retry", "exclude_failed")]
+    if task.needs_login:
+        return {"text": "task.advice.log_in", "actions": ["log_in", *actions]}
+    return {"text": "task.advice.retry", "actions": actions}
 
 
 def _percent(done: int, total: int) -> float:

@@ -92,7 +92,7 @@ export const FolderPreview = {
 <div class="ac-folder">
   <p v-if="status === 'listing'" class="ac-folder-status"><progress :aria-label="t('folder.listing')"></progress><span role="status">{{ t('folder.listing') }}</span><small class="ac-muted ac-num">{{ elapsed }}</small></p>
   <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
-  <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.target}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
+  <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.keepers}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
   <template v-if="preview && !error">
     <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/tasks/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>
       <GroupChanges :rows="preview.changes"/>

@@ -22,16 +22,13 @@ export const TaskToolbar = {
   components: { Icon, ViewMenu },
   // `tabs`: statuses by tab; `show`: the current tab; `sort`, `node`, `tag`: the other parts of the view.
   props: { tabs: Object, show: String, sort: String, node: String, tag: String, knownTags: Array },
-  inject: { shownGroup: { default: null } }, // on the page of a group, the tabs count its files
   emits: ["change", "sort"],
   data: () => ({ sorts: SORTS, searchText: queryParams().get("q") || "" }),
   computed: {
     ready: () => state.ready,
     search: () => queryParams().get("q") || "",
     counts() {
-      const group = this.shownGroup?.();
-      const counts = group?.states ?? state.summary.tasks_by_status ?? {};
-      const total = group?.count ?? state.summary.tasks_total ?? 0;
+      const { tasks_by_status: counts = {}, tasks_total: total = 0 } = state.summary;
       const count = ([tab, statuses]) => [
         tab,
         tab === "all" ? total : statuses.reduce((sum, status) => sum + (counts[status] || 0), 0),

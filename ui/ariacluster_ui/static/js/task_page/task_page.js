@@ -14,10 +14,12 @@ import {
   url,
 } from "ariacluster";
 import { copyAndConfirm } from "ariacluster/controls/copyable.js";
-import { CopiesCard, awayText, downloadUrl, isViewable } from "ariacluster/files/copies.js";
+import { CopiesCard, awayText, downloadUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
 import { groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
+import { FileRow } from "ariacluster/task_page/file_row.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
+import { GroupFiles } from "ariacluster/task_page/group_files.js";
 import { NodeShares } from "ariacluster/task_page/node_shares.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
@@ -28,12 +30,9 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { CopiesCard, FirstFileChoice, Icon, Menu, NodeChip, NodeShares, TorrentCard },
+  components: { CopiesCard, FileRow, FirstFileChoice, GroupFiles, Icon, Menu, NodeChip, NodeShares, TorrentCard },
   props: { icons: Object },
-  emits: ["action", "choose", "find", "ready", "start"],
-  provide() {
-    return { shownGroup: () => this.task.group };
-  },
+  emits: ["action", "choose", "files", "find", "ready", "start"],
   data: () => ({
     state,
     task: null,
@@ -142,7 +141,7 @@ export default {
         { name: t("task.id"), text: task.id, mono: true },
         { name: t("task.kind"), text: t(`kind.${task.kind}`) },
         { name: t("task.priority"), text: t(`priority.${task.priority}`) },
-        !task.group && { name: t("task.edit.attempts"), text: task.max_attempts },
+        { name: t("task.edit.attempts"), text: task.max_attempts },
         { name: t("task.folder"), text: task.dir || t("task.folder_top"), mono: !!task.dir },
         {
           name: t("task.added"),
@@ -150,7 +149,8 @@ export default {
           title: new Date(task.created * 1000).toISOString(),
         },
         { name: t("task.changed"), text: format.ago(state.now - task.updated) },
-      ].filter(Boolean);
+      ];
+      if (task.keepers.length) facts.push({ name: t("folder.keepers"), text: task.keepers.join(", ") });
       if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
       for (const name of ["include", "exclude"].filter((one) => task.source?.[one].length))
         facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
@@ -197,12 +197,6 @@ export default {
         link: this.live.running && this.live.file_count === 1 && length && fileUrl(this.task.id, 1),
       }));
     },
-    matches() {
-      return this.files.map((file) => {
-        const parts = file.path.split("/");
-        return { ...file, name: parts.pop(), folder: parts.join("/") };
-      });
-    },
     fileCount() {
       if (this.isFiltered) return this.details.match_count;
       return this.live?.files.length ? this.live.file_count : this.task.file_count;
@@ -230,7 +224,6 @@ export default {
     dateTime: format.dateTime,
     age: (at) => format.age(Math.max(0, state.now - at)),
     groupProgress,
-    isViewable,
     saveFiles,
     nodeName,
     isSafe: (link) => SAFE_LINK.test(link),
@@ -243,7 +236,7 @@ export default {
   template: `
 <div v-if="removed" class="ac-card ac-empty"><Icon name="trash-2"/><b>{{ t('task.removed') }}</b><p>{{ t('task.removed_text') }}</p><a class="ac-button" :href="url('/tasks')">{{ t('task.all') }}</a></div>
 <div v-else-if="!task" class="ac-skeleton ac-task-skeleton"></div>
-<div v-else :class="['ac-task', task.group && 'ac-group-page']"><div class="ac-task-main">
+<div v-else class="ac-task"><div class="ac-task-main">
   <FirstFileChoice v-if="task.file_choice" :task="task" :choice="details?.choice" @start="$emit('start', $event)"/>
   <section class="ac-card ac-task-summary" :aria-label="t('task.progress')">
     <div class="ac-task-top">
@@ -273,16 +266,15 @@ export default {
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
       <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
   </section>
-  <slot/>
+  <GroupFiles v-if="task.group" :task="task" @view="$emit('files', $event)" @share="$emit('action', {action: 'share', file: $event})"/>
   <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
   <section v-if="!task.group || links.length" class="ac-card ac-task-files"><template v-if="!task.file_choice && !task.group"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <input v-if="search || isFiltered || files.length > visibleRows" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')">
-    <ul v-if="matches.length" class="ac-list"><li v-for="f in (allFiles ? matches : matches.slice(0, visibleRows))" :key="f.path" :class="['ac-file', !f.selected && 'ac-unselected']"><Icon name="file-down"/>
-      <span class="ac-file-name" :title="f.path"><a v-if="f.link && f.percent === 100" download :href="f.link" @click.prevent="saveFiles(f.link)"><bdi>{{ f.name }}</bdi></a><bdi v-else>{{ f.name }}</bdi><small class="ac-muted"><bdi>{{ f.folder }}</bdi></small></span>
-      <a v-if="f.link && isViewable(f.path)" class="ac-icon-button" target="_blank" :href="f.link + '?inline=true'" :aria-label="t('files.open') + ': ' + f.path" :title="t('files.open')"><Icon name="eye"/></a><span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></li></ul>
-    <button v-if="matches.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allFiles ? 'true' : 'false'" @click="allFiles = !allFiles">{{ allFiles ? t('task.show_fewer') : t('task.show_all', {n: matches.length}) }}</button>
-    <p v-if="!matches.length" class="ac-task-note">{{ isFiltered ? t('picker.matches', {n: 0}) : t('task.files_none') }}</p></template>
+    <ul v-if="files.length" class="ac-list"><FileRow v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :path="f.path" :link="f.link || ''" :finished="f.percent === 100" :class="!f.selected && 'ac-unselected'">
+      <span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></FileRow></ul>
+    <button v-if="files.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allFiles ? 'true' : 'false'" @click="allFiles = !allFiles">{{ allFiles ? t('task.show_fewer') : t('task.show_all', {n: files.length}) }}</button>
+    <p v-if="!files.length" class="ac-task-note">{{ isFiltered ? t('picker.matches', {n: 0}) : t('task.files_none') }}</p></template>
     <template v-if="links.length"><div class="ac-card-head"><h2>{{ t('task.links') }}</h2><small v-if="links.length > 1">{{ count(links.length) }}</small></div>
     <ul class="ac-list"><li v-for="l in (allLinks ? links : links.slice(0, visibleRows))" :key="l.link" class="ac-file"><Icon :name="l.link.startsWith('magnet:') ? 'magnet' : 'globe'"/><a v-if="isSafe(l.link)" class="ac-truncate ac-mono" :href="l.link" target="_blank" rel="noopener noreferrer" :title="l.link"><bdi>{{ l.link }}</bdi></a><bdi v-else class="ac-truncate ac-mono" :title="l.link">{{ l.link }}</bdi><span class="ac-num ac-muted">{{ l.speed ? speed(l.speed) : '' }}</span></li></ul>
     <button v-if="links.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allLinks ? 'true' : 'false'" @click="allLinks = !allLinks">{{ allLinks ? t('task.show_fewer') : t('task.show_all', {n: links.length}) }}</button></template></section>
@@ -292,7 +284,7 @@ export default {
   </div><div class="ac-task-side">
   <section class="ac-card ac-task-facts"><div class="ac-card-head"><h2>{{ t('task.facts') }}</h2></div>
     <dl class="ac-facts"><div v-for="(f, i) in facts" :key="i"><dt>{{ f.name }}</dt><dd :class="['ac-clamp', f.mono && 'ac-mono']" :title="f.title || f.text">{{ f.text }}</dd></div></dl></section>
-  <section v-if="task.has_history" class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
+  <section class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
     <ul v-if="history && history.length" class="ac-list"><li v-for="e in history" :key="e.seq"><div class="ac-feed-row"><span :class="'ac-icon-tile ac-tone-' + e.tone"><Icon :name="e.icon"/></span>
       <p><template v-for="(part, i) in splitAround(translate(e.text), e.name)"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><small v-if="e.client" class="ac-faint"> · {{ t('activity.requested_by', {client: e.client}) }}</small></p>
       <time :datetime="new Date(e.at * 1000).toISOString()" :title="dateTime(e.at)">{{ age(e.at) }}</time></div></li></ul>

@@ -1,0 +1,167 @@
+"""Make this folder's copy of a group equal to another node's, by comparing their manifests."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.listing import PAGE_ENTRIES
+from ariacluster.domain.member import Member
+from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext, with_version
+from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
+from ariacluster_node.storage.parts import as_removed
+from ariacluster_node.storage.stored_files import Findings
+from ariacluster_node.storage.transfer import FOLLOW_S
+from ariacluster_node.system.status_report import Progress
+
+
+class HasOriginal(Conflict):
+    """This keeper has a file that was downloaded again while it was away, with an error or with other bytes."""
+
+    def __init__(self, file: ManifestFile) -> None:
+        super().__init__(OTHER_CONTENT, path=file.path)
+        self.file = file
+
+
+class GroupCopy:
+    """One turn of work on the copy of `group`. Its methods raise `AriaClusterError`. `upstream`: see `PeerSource`."""
+
+    def __init__(self, context: TransferContext, group: Task, upstream: Callable[[], Sequence[Member]]) -> None:
+        self.transfer = GroupTransfer(context, group, self._check_result)
+        self._replica = context.replica
+        self._files = context.files
+        self._group = group
+        self._upstream = upstream
+        self._present_bytes = 0
+        copy = group.copy_in(context.files.folder)
+        self._has_arrived_before = copy is not None and bool(copy.arrived_at)
+
+    def progress(self) -> Progress:
+        completed = min(self._group.size, self._present_bytes + self.transfer.completed)
+        return Progress(attempt=0, completed=completed, total=self._group.size, speed=self.transfer.speed, active=True)
+
+    async def follow(self) -> None:
+        """Fetch the files that the latest attempt publishes, until it has ended. `match_result` has the last word on each."""
+        cursor, attempt = 0, self._group.attempt
+        while (group := self._replica.state.tasks.get(self._group.id)) and group.attempt == attempt:
+            downloader = [member for member in self._senders(group) if member.id == group.node]
+            if attempt <= group.outdated_attempt or not downloader:
+                return
+            senders = Senders(group.id, downloader, self._upstream)
+            changed = await self.transfer.rows(senders, RowsRequest(task=group.id, after=cursor, count=MAX_BATCH_FILES))
+            cursor = changed.cursor
+            await self._fetch_newer(senders, changed.rows, has_failed=group.state is TaskState.FAILED)
+            if len(changed.rows) < MAX_BATCH_FILES:
+                if group.state not in ASSIGNED:
+                    return
+                await self.transfer.prefetch(senders, changed.running)
+                await asyncio.sleep(FOLLOW_S)
+
+    async def _fetch_newer(self, senders: Senders, rows: dict[int, FileRow], *, has_failed: bool) -> None:
+        own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, rows))
+        offers = {}
+        for number, row in rows.items():
+            if not row.file.name:  # The file has left the group.
+                continue
+            if not row.file.fingerprint:  # The file is not in its place yet. Its row will come again.
+                continue
+            if number in own and own[number].path and own[number].changed_at >= row.file.changed_at:
+                self._present_bytes += row.file.size
+            else:
+                offers[number] = Offer(number, row.file)
+        await self.transfer.fetch(senders, offers)
+        if not has_failed:
+            return
+        failed = {number: row.file for number, row in rows.items() if row.file.error and not row.file.path}
+        files, faults, _ = await self._files.look(self._group.id, failed)
+        for number, file in files.items():
+            if number not in faults and (file.name, file.changed_at) == (
+                failed[number].name,
+                failed[number].changed_at,
+            ):
+                raise HasOriginal(file)
+
+    async def match_result(self) -> bool:
+        """Fetch the files that differ from those of the result. Return False if no node can send them now.
+
+        The error of a single file is raised only after all others have arrived.
+        """
+        group, result = self._group, self._group.result
+        assert result is not None
+        if not (members := self._senders(group)):
+            return False
+        senders = Senders(group.id, members, self._upstream)
+        first_error: AriaClusterError | None = None
+        extra: list[int] = []
+        first, count, total_bytes = 1, 0, 0
+        last = await self._files.from_manifests(lambda manifests: manifests.last_number(group.id))
+        while first <= max(1, last):
+            page = await self.transfer.rows(senders, RowsRequest(task=group.id, first=first))
+            theirs = {number: row.file for number, row in page.rows.items() if row.file.path}
+            own = await self._files.check(group.id, numbers=range(first, first + PAGE_ENTRIES))
+            errors = await self._match_page(senders, theirs, own)
+            first_error = first_error or next(iter(errors.values()), None)
+            extra += own.files.keys() - theirs.keys()
+            count += len(theirs)
+            total_bytes += sum(file.size for file in theirs.values())
+            first, last = first + PAGE_ENTRIES, max(last, page.last)
+        if (count, total_bytes) != (result.file_count, result.total_bytes):
+            raise NotFound("failure.copy")
+        if extra:  # These files have left the group, and stay on the disk as the user's.
+            await self._check_result()
+            await self._files.change_rows(self.transfer.head, extra, as_removed)
+        if first_error:
+            raise first_error
+        return True
+
+    async def _match_page(
+        self, senders: Senders, theirs: dict[int, ManifestFile], own: Findings
+    ) -> dict[int, AriaClusterError]:
+        """Return the errors of single files."""
+        offers, relabeled = {}, {}
+        errors: dict[int, AriaClusterError] = {}
+        for number, file in theirs.items():
+            row, fault, offer = own.files.get(number), own.faults.get(number), Offer(number, file)
+            if row is None or not row.path or row.name != file.name or row.is_displaced:
+                offers[number] = offer
+            elif fault and not isinstance(fault, NotFound) and row.changed_at == file.changed_at:
+                # The user has edited it, or its disk is away. Fetching it would not help.
+                errors[number] = fault if isinstance(fault, Unavailable) else Unavailable(OTHER_CONTENT, path=row.path)
+            elif fault:
+                offers[number] = offer
+            elif not await self._has_same_bytes(senders, offer, row):
+                if self._has_arrived_before and row.precedes(file):
+                    raise HasOriginal(row)
+                offers[number] = offer
+            else:
+                self._present_bytes += file.size
+                if (labeled := with_version(row, file)) != row:
+                    relabeled[number] = labeled
+        await self._files.change_rows(
+            self.transfer.head, relabeled, lambda number, row: with_version(row or relabeled[number], theirs[number])
+        )
+        return errors | await self.transfer.fetch(senders, offers)
+
+    async def _has_same_bytes(self, senders: Senders, offer: Offer, row: ManifestFile) -> bool:
+        if row.size != offer.row.size:
+            return False
+        if row.is_hashed and offer.row.is_hashed:
+            return row.digests == offer.row.digests
+        if row.changed_at != offer.row.changed_at:
+            return False
+        own = await self._files.digests(self._group.id, offer.number, (row.size - 1) // BLOCK_BYTES)
+        return own == await self.transfer.digests(senders, offer)
+
+    async def _check_result(self) -> None:
+        """Raise `NotReady` if the result is outdated, because its senders may then have older files than this folder."""
+        if self._group.result:
+            await self._replica.sync()
+            current = self._replica.state.tasks.get(self._group.id)
+            if current is None or current.result is None or current.attempt != self._group.attempt:
+                raise NotReady("file_error.outdated")
+
+    def _senders(self, group: Task) -> list[Member]:
+        members = senders_of(group, folders_of(self._replica.state.members))
+        return [member for member in members if member.folder != self._files.folder]

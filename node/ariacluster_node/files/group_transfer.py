@@ -1,0 +1,304 @@
+"""Fetch files of a group from other nodes: small ones in batches, and large ones block by block."""
+
+import asyncio
+import posixpath
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotReady, Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.name_conflicts import naming_of
+from ariacluster.domain.task import Task
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.copy_placement import SOURCE_ERROR
+from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    DIGEST_BYTES,
+    MAX_BATCH_BYTES,
+    MAX_BATCH_FILES,
+    BatchRequest,
+    ListedFile,
+    Listing,
+    ManifestFile,
+    NewFile,
+    Rows,
+    RowsRequest,
+)
+from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.parts import digest_of_small
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
+from ariacluster_node.system.concurrency import SpeedMeter
+
+T = TypeVar("T")
+
+MAX_SILENT_FILES = 3
+"""If the senders fail to answer for this many files in a row, they are not asked for the others."""
+
+
+class Offer(NamedTuple):
+    """A file that other nodes have."""
+
+    number: int
+    """Its number there."""
+    row: ManifestFile
+    """Its row there, but with the name and the version that it is to have here."""
+
+
+class Senders(NamedTuple):
+    """The nodes that have files of the group `task_id`, all in the same version."""
+
+    task_id: str
+    members: Sequence[Member]
+    upstream: Callable[[], Sequence[Member]] = list
+    """See `PeerSource`."""
+
+
+@dataclass(frozen=True)
+class TransferContext:
+    """What all transfers of a node share."""
+
+    replica: Replica
+    files: StoredFiles
+    peers: PeerClient
+    bandwidth: Bandwidth
+    slots: asyncio.Semaphore
+
+
+class _FileSource(PeerSource):
+    """One file of a group. Its receiver knows it from the rows, and sets `known` instead of asking for a listing."""
+
+    def __init__(self, peers: PeerClient, senders: Senders) -> None:
+        super().__init__(peers, self._locate_file, senders.upstream)
+        self.known = Listing(files=())
+        self._senders = senders
+
+    async def listing(self) -> Listing:
+        return self.known
+
+    def _locate_file(self) -> tuple[FilesRef, Sequence[Member]]:
+        task_id, members, _ = self._senders
+        if self.known.is_complete:
+            return FilesRef(task_id, FilesKind.STORED, task_id), members
+        return FilesRef(task_id, FilesKind.RUNNING, self.known.files[0].path), members
+
+
+class _Begun(NamedTuple):
+    """A file that arrives in the folder `incoming`."""
+
+    transfer: Transfer
+    source: _FileSource
+    incoming: Path
+
+
+def head_of(group: Task, folder: str) -> Manifest:
+    """Return the group's manifest in this folder, without files."""
+    copy = group.copy_in(folder)
+    is_temporary = copy is None or copy.surplus
+    naming = naming_of(group, is_destination=not is_temporary, is_temporary=is_temporary)
+    return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming)
+
+
+class GroupTransfer:
+    """Brings files of `group` into this node's folder. An error of the senders is a `SOURCE_ERROR`.
+
+    `check_wanted` is awaited before files are published, and raises if they must not be.
+    """
+
+    def __init__(
+        self, context: TransferContext, group: Task, check_wanted: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self.head = head_of(group, context.files.folder)
+        self.published_files = self.published_bytes = 0
+        self.begun: dict[int, _Begun] = {}
+        """The large files that are arriving, by their numbers at the senders."""
+        self._context = context
+        self._group = group
+        self._check_wanted = check_wanted
+        self._batches = SpeedMeter()
+
+    @property
+    def completed(self) -> int:
+        """Bytes that have arrived."""
+        return self.published_bytes + sum(file.transfer.completed for file in self.begun.values())
+
+    @property
+    def speed(self) -> int:
+        """Bytes per second."""
+        return self._batches.speed + sum(file.transfer.speed for file in self.begun.values())
+
+    async def rows(self, senders: Senders, request: RowsRequest) -> Rows:
+        """Return the rows of the first sender that answers."""
+        return await _ask(senders.members, lambda address: self._context.peers.fetch_rows(address, request))
+
+    async def digests(self, senders: Senders, offer: Offer) -> bytes:
+        """Return all digests of a file, which its sender may have to compute first."""
+        row, source = offer.row, _FileSource(self._context.peers, senders)
+        try:
+            while not row.is_hashed:
+                more = await source.digests(offer.number, len(row.digests) // DIGEST_BYTES)
+                row = replace(row, digests=row.digests + more)
+        except AriaClusterError as error:
+            raise Unavailable(SOURCE_ERROR, error=error.message) from None
+        return row.digests
+
+    async def fetch(self, senders: Senders, offers: Mapping[int, Offer]) -> dict[int, AriaClusterError]:
+        """Fetch and publish files by their numbers here. Return the errors of single files.
+
+        Raises `Unavailable` if this disk fails or no sender answers.
+        """
+        errors: dict[int, AriaClusterError] = {}
+        left = dict(offers)
+        # A batch can't keep to a speed limit.
+        unlimited = [member for member in senders.members if not member.limits.upload_limit]
+        if unlimited and not self._context.bandwidth.throttle.is_active:
+            for batch in _batches(offers):
+                arrived = await self._fetch_batch(senders._replace(members=unlimited), batch)
+                errors |= await self._publish(arrived)
+                for number in arrived:
+                    del left[number]
+        # Small files that a batch has lacked come this way, too, because it tries all senders and explains its errors.
+        silent_files = 0
+        for number, offer in left.items():
+            file = await self._fetch_file(senders, offer)
+            silent_files = silent_files + 1 if isinstance(file, Unavailable) else 0
+            if isinstance(file, NewFile):
+                errors |= await self._publish({number: file})
+                continue
+            errors[number] = Unavailable(SOURCE_ERROR, error=file.message)
+            if silent_files == MAX_SILENT_FILES:
+                raise errors[number]
+        return errors
+
+    async def _fetch_batch(self, senders: Senders, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
+        """Return those of the files that have arrived intact."""
+        context, request = self._context, BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
+        incoming = await context.files.incoming_folder(self.head.task, self._group.spec.path)
+        needed = sum(offer.row.size for offer in offers.values())
+        await IncomingFiles(incoming, context.replica.state.settings.min_free).check_room(needed)
+        sent = await _ask(senders.members, lambda address: context.peers.fetch_batch(address, request))
+        self._batches.count(sum(map(len, sent.values())))
+
+        def verify() -> dict[int, NewFile]:
+            intact = {}
+            for number, (their_number, row) in offers.items():
+                data = sent.get(their_number)
+                if data is not None and len(data) == row.size and digest_of_small(data) == row.digests:
+                    intact[number] = NewFile(row, data)
+            return intact
+
+        return await asyncio.to_thread(verify)
+
+    async def _fetch_file(self, senders: Senders, offer: Offer) -> NewFile | AriaClusterError:
+        """Return the file, or the error of its senders."""
+        context, row = self._context, offer.row
+        try:
+            folder = posixpath.dirname(posixpath.join(self.head.dir, row.name))
+            incoming = await context.files.incoming_folder(self.head.task, folder)
+        except Unavailable:  # Publishing finds the same obstacle, and notes it for this file only.
+            incoming = await context.files.incoming_folder(self.head.task, self._group.spec.path)
+        whole = whole_file(row.name, row.size, row.modified, row.digests)
+        transfer, source, _ = self._begin(senders, offer.number, whole, incoming, is_complete=True)
+        try:
+            with context.bandwidth.used_by(transfer):
+                [arrived] = (await transfer.run()).files
+        except AriaClusterError as error:
+            if error is source.error or isinstance(error, Mismatch):
+                return error
+            raise
+        finally:
+            del self.begun[offer.number]
+        if not row.is_hashed:
+            # Its digests have come one by one, and a sync may have replaced the file in between.
+            now = await self.rows(senders, RowsRequest(task=senders.task_id, first=offer.number, count=1))
+            theirs = now.rows.get(offer.number)
+            if theirs is None or theirs.file.size != row.size or not arrived.digests.startswith(theirs.file.digests):
+                return Conflict("file_error.damaged", name=row.name)
+        return NewFile(replace(row, digests=arrived.digests), incoming / str(offer.number))
+
+    async def prefetch(self, senders: Senders, running: Mapping[int, ListedFile]) -> None:
+        """Fetch what the sender has of files that it is still downloading. `fetch` compares these bytes with the digests."""
+        for number, file in running.items():
+            # The download may have ended meanwhile. If anything else is wrong, `fetch` will say so.
+            with suppress(AriaClusterError):
+                incoming = await self._context.files.incoming_folder(self.head.task, self._group.spec.path)
+                transfer, source, _ = self._begin(senders, number, file, incoming, is_complete=False)
+                with self._context.bandwidth.used_by(transfer):
+                    await transfer.prefetch(source.known)
+
+    def _begin(self, senders: Senders, number: int, file: ListedFile, incoming: Path, *, is_complete: bool) -> _Begun:
+        """Return the transfer of a file. It continues an earlier one, which has hashed the first blocks already."""
+        context, listing = self._context, Listing(files=(file,), is_complete=is_complete)
+        check_lengths(listing)
+        if number not in self.begun or self.begun[number].incoming != incoming:
+            source, into = (
+                _FileSource(context.peers, senders),
+                IncomingFiles(incoming, context.replica.state.settings.min_free),
+            )
+            transfer = Transfer(source, into, throttles=[context.bandwidth.throttle], slots=context.slots)
+            self.begun[number] = _Begun(transfer, source, incoming)
+        self.begun[number].source.known = replace(listing, first=number)
+        return self.begun[number]
+
+    async def _publish(self, files: Mapping[int, NewFile]) -> Mapping[int, AriaClusterError]:
+        if not files:
+            return {}
+        if self._check_wanted:
+            await self._check_wanted()
+        own = {number: NewFile(self._own_row(file.row), file.content) for number, file in files.items()}
+        errors = await self._context.files.publish_part(self.head, own)
+        self.published_files += len(files) - len(errors)
+        self.published_bytes += sum(file.row.size for number, file in files.items() if number not in errors)
+        return errors
+
+    def _own_row(self, row: ManifestFile) -> ManifestFile:
+        """Return another node's row without the fields that describe the file in its folder."""
+        if not row.name.startswith(f"{self._group.spec.out}/") or abs(row.modified) >= 1 << 63:
+            raise InvalidInput("storage.path_outside", path=repr(row.name[:200]))
+        own = ManifestFile(name=row.name, size=row.size, modified=row.modified, digests=row.digests)
+        return with_version(own, row)
+
+
+def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
+    """Return the row as that of the same download as `other`, which has the same bytes."""
+    return replace(
+        row,
+        changed_at=other.changed_at,
+        attempt=other.attempt,
+        validator=other.validator,
+        checksum=other.checksum,
+        error="",
+    )
+
+
+def _batches(offers: Mapping[int, Offer]) -> Iterator[dict[int, Offer]]:
+    batch: dict[int, Offer] = {}
+    room = MAX_BATCH_BYTES
+    for number, offer in offers.items():
+        if offer.row.size > BLOCK_BYTES:
+            continue
+        if offer.row.size > room or len(batch) == MAX_BATCH_FILES:
+            yield batch
+            batch, room = {}, MAX_BATCH_BYTES
+        batch[number] = offer
+        room -= offer.row.size
+    if batch:
+        yield batch
+
+
+async def _ask(members: Sequence[Member], request: Callable[[str], Awaitable[T]]) -> T:
+    """Return the answer of the first node that has one. `request` gets its address."""
+    error: AriaClusterError = NotReady("file_error.outdated")
+    for member in members:
+        try:
+            return await request(member.api_address)
+        except AriaClusterError as refusal:
+            error = refusal
+    raise Unavailable(SOURCE_ERROR, error=error.message)

@@ -1,0 +1,426 @@
+"""Fetch the small files of a group without aria2: each in one response, over kept connections and through relays.
+
+All connections take the next file from one queue, so a faster uplink brings more of them.
+"""
+
+import asyncio
+import base64
+import io
+import math
+import re
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ariacluster.credential_detection import is_trusted, with_login
+from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, start_hash
+from ariacluster.domain.errors import AriaClusterError, Conflict
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import Listed
+from ariacluster.domain.url_parser import split
+from ariacluster.messages import message
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
+from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.relay import FileRequest
+from ariacluster_node.gateway.remote_file import FileSpec, RemoteFile
+from ariacluster_node.gateway.response_headers import parse_date
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.uplinks import (
+    BALANCE_INTERVAL_S,
+    DIRECT,
+    FIRST_PAUSE_S,
+    MAX_PAUSE_S,
+    PATIENCE_S,
+    Body,
+    UplinkBalancer,
+)
+from ariacluster_node.gateway.version_record import VersionRecord
+from ariacluster_node.state import retry
+from ariacluster_node.system.clock import Clock
+
+log = structlog.get_logger()
+
+FIRST_CONNECTIONS, MAX_CONNECTIONS = 8, 32
+"""Of this node to one server. A relay stays at the first number."""
+
+WINDOW_S, WINDOW_ROUNDS = 0.1, 4
+"""A speed is measured for at least this long, and over this many files per connection."""
+
+MIN_GAIN = 1.2
+"""Twice the connections must be this much faster. A smaller difference is often chance."""
+
+MAX_BUSY_SHARE = 0.8
+"""If the loop computes for more of its time, further connections would only wait for it."""
+
+REQUEST_BYTES = 16 * 1024
+"""A request counts as this many bytes of speed, so that tiny files count, too."""
+
+MAX_RELAY_SLOWDOWN = 4
+"""A relay loses a file after `PATIENCE_S`, and this multiple of the longest time that a file has taken without a relay."""
+
+MAX_HASHED_IN_LOOP = 128 * 1024
+"""Bytes. Hashing them takes about as long as handing them to a thread."""
+
+_MAX_ANSWER_BYTES = MAX_SMALL_BYTES + 4096
+"""A relay's answer has a file and its validator."""
+
+_REFUSALS = (TRY_AGAIN, 403)
+"""Some servers close the connection or answer 403 when a client has too many."""
+
+_NO_RECORD = VersionRecord(Path())
+"""A small file has no partial data, so this is never loaded or saved."""
+
+_DIGEST = re.compile(r"(?i)(?:^|,)\s*(md5|sha(?:-(?:1|224|256|384|512))?)=([A-Za-z0-9+/=]+)")
+
+_decode_answer: Callable[[bytes], SmallFile | None] = msgspec.msgpack.Decoder(SmallFile | None).decode
+
+Admit = Callable[[int], Awaitable[None]]
+"""Counts bytes that have arrived, and waits as long as the speed limit demands."""
+
+
+# -- one file --------------------------------------------------------------------------------------------------------
+
+
+async def fetch_file(session: Session, entry: Entry, admit: Admit) -> SmallFile | None:
+    """Implement `Connection.fetch` on this node's own uplink, for an entry that `may_be_small`."""
+    name = entry.path.rpartition("/")[2]
+    spec = FileSpec(name, has_checksum=entry.checksum is not None, listed=Listed(size=entry.size))
+    remote = RemoteFile(session, _NO_RECORD, [_link_of(entry, session)], spec)
+    try:
+        response = await remote.open_whole(MAX_SMALL_BYTES)
+    except Redirected:
+        return None
+    if response is None:
+        return None
+    with closing(response):
+        if remote.page:
+            raise GatewayError(retry.WHOLE_PAGE, message("failure.web_page", name=name, text=remote.page))
+        data = await _read(response, MAX_SMALL_BYTES, admit)
+    if data is None:
+        return None
+    await _check(data, entry)
+    if checksum := _checksum_in(response.headers):
+        await _check_sum(data, checksum)
+    keeps_time = session.options.get("remote-time") == "true"
+    return SmallFile(data, remote.validator, _modified_in(response.headers) if keeps_time else 0)
+
+
+def _modified_in(headers: Mapping[str, str]) -> int:
+    """Return the file's date in ns since the epoch; 0 if there is none that a file system can store."""
+    modified = parse_date(headers.get("Last-Modified", "")) * 1_000_000
+    return modified if 0 < modified < 2**63 else 0
+
+
+def may_be_small(entry: Entry, options: Mapping[str, str]) -> bool:
+    """Return whether the entry is worth a request. Only aria2 knows mirrors and dry runs."""
+    if entry.mirrors or options.get("dry-run") == "true":
+        return False
+    return (entry.size or 0) <= MAX_SMALL_BYTES and split(entry.url).scheme in ("http", "https")
+
+
+def _link_of(entry: Entry, session: Session) -> str:
+    """Return the entry's link with the login of its group."""
+    login = split(session.links[0]).login
+    if login and split(entry.url).login is None and is_trusted(entry.url, session.links):
+        return with_login(entry.url, login)
+    return entry.url
+
+
+async def _read(body: Body, max_bytes: int, admit: Admit) -> bytes | None:
+    """Return the whole body; None if it is longer than `max_bytes`."""
+    data = io.BytesIO()
+    async for block in body.blocks():
+        await admit(data.write(block))
+        if data.tell() > max_bytes:
+            return None
+    return data.getvalue()
+
+
+async def _check(data: bytes, entry: Entry) -> None:
+    """Raise `GatewayError` if the file contradicts its entry."""
+    if entry.size not in (None, len(data)):
+        raise GatewayError(retry.WRONG_CHECKSUM, message("failure.listed_size", listed=entry.size, sent=len(data)))
+    if entry.checksum:
+        await _check_sum(data, entry.checksum)
+
+
+async def _check_sum(data: bytes, checksum: str) -> None:
+    if checksum.partition("=")[0] not in (*DIGESTS, GIT_BLOB):
+        raise GatewayError(retry.BAD_OPTION, "failure.checksum")
+    hashed, expected = start_hash(checksum, len(data))
+    if len(data) > MAX_HASHED_IN_LOOP:
+        await asyncio.to_thread(hashed.update, data)
+    else:
+        hashed.update(data)
+    if hashed.hexdigest() != expected:
+        raise GatewayError(retry.WRONG_CHECKSUM, "failure.checksum")
+
+
+def _checksum_in(headers: Mapping[str, str]) -> str:
+    """Return the strongest checksum in the header `Digest` (RFC 3230), which aria2 verifies, too. Empty if there is none."""
+    if "Digest" not in headers or "Content-Encoding" in headers:  # a digest is that of the bytes as they were sent
+        return ""
+    checksums = []
+    for name, value in _DIGEST.findall(headers["Digest"]):
+        kind = "sha-1" if name.lower() == "sha" else name.lower()
+        with suppress(ValueError):
+            if len(digest := base64.b64decode(value).hex()) == DIGESTS[kind]:
+                checksums.append(f"{kind}={digest}")
+    return max(checksums, key=len, default="")
+
+
+# -- connections -----------------------------------------------------------------------------------------------------
+
+
+class ConnectionLimit:
+    """The number of connections to a server. It doubles on trial, and stays so if that is faster. Times in seconds."""
+
+    def __init__(self, ceiling: int, now: float, cpu_time: Callable[[], float] = time.thread_time) -> None:
+        self._cpu_time = cpu_time
+        self.value = min(FIRST_CONNECTIONS, ceiling)
+        self._ceiling = ceiling
+        self._before_trial: tuple[int, float] | None = None
+        """The value and its speed, while a higher one is on trial."""
+        self._next_trial, self._pause_s = now, FIRST_PAUSE_S
+        self._start_window(now)
+
+    @property
+    def is_raised(self) -> bool:
+        """The node has added connections that nobody has asked for."""
+        return self.value > FIRST_CONNECTIONS or self._before_trial is not None
+
+    def count_file(self, size: int, now: float, *, has_backlog: bool) -> None:
+        """Note a file that has arrived. `has_backlog`: others wait for a connection."""
+        self._files += 1
+        self._bytes += size + REQUEST_BYTES
+        if self._files < WINDOW_ROUNDS * self.value or now - self._since < WINDOW_S:
+            return
+        speed = self._bytes / (now - self._since)
+        is_busy = self._cpu_time() - self._cpu_since > MAX_BUSY_SHARE * (now - self._since)
+        self._start_window(now)
+        if self._before_trial:
+            value, old_speed = self._before_trial
+            if speed < MIN_GAIN * old_speed:
+                self._lower(value, now)
+                return
+            self._before_trial, self._pause_s = None, FIRST_PAUSE_S
+        if has_backlog and not is_busy and self.value < self._ceiling and now >= self._next_trial:
+            self._before_trial = self.value, speed
+            self.value = min(2 * self.value, self._ceiling)
+
+    def count_refusal(self, value: int, now: float) -> None:
+        """Note that the server has refused a request that began at this `value`. Several at once count as one."""
+        if 1 < value <= self.value:
+            self._lower(self._before_trial[0] if self._before_trial else value // 2, now)
+
+    def _lower(self, value: int, now: float) -> None:
+        self.value, self._before_trial = value, None
+        self._next_trial = now + self._pause_s
+        self._pause_s = min(MAX_PAUSE_S, 2 * self._pause_s)
+        self._start_window(now)
+
+    def _start_window(self, now: float) -> None:
+        self._since, self._cpu_since = now, self._cpu_time()
+        self._files = self._bytes = 0
+
+
+class _Uplink:
+    """This node's own uplink, or a relay."""
+
+    def __init__(self, node: str) -> None:
+        self.node = node
+        self.used = 0
+        """Connections that are taken."""
+        self.not_before = 0.0
+        """Loop time until which a relay that has failed gets no file."""
+        self.pause_s = FIRST_PAUSE_S
+
+
+class _Client:
+    """Implement `SmallFileClient`."""
+
+    def __init__(self, session: Session, balancer: UplinkBalancer, request: ClientRequest) -> None:
+        self._session, self._balancer, self._request = session, balancer, request
+        given = (session.options.get(name) for name in ("split", "max-connection-per-server"))
+        self._max_total = min((int(value) for value in given if value), default=math.inf)
+        """The user's limit, which includes the connections of relays."""
+        self._limit = ConnectionLimit(int(min(MAX_CONNECTIONS, self._max_total)), _now())
+        self._direct = _Uplink(DIRECT)
+        self._used = 0
+        self._known_relays: dict[str, _Uplink] = {}
+        self._relays: list[_Uplink] = []
+        """Those that may relay, as of `_relays_at`."""
+        self._relays_at = -math.inf
+        self._longest_s: float | None = None
+        """The longest time that a file has taken without a relay. None until one has arrived."""
+        self._waiting: deque[asyncio.Future[_Uplink]] = deque()
+        self._waiting_for_direct: deque[asyncio.Future[_Uplink]] = deque()
+
+    @asynccontextmanager
+    async def connection(self) -> AsyncIterator["_Connection"]:
+        connection = _Connection(self, await self._take(self._waiting))
+        try:
+            yield connection
+        finally:
+            self._release(connection)
+
+    async def _take(self, queue: deque[asyncio.Future[_Uplink]]) -> _Uplink:
+        turn: asyncio.Future[_Uplink] = asyncio.get_running_loop().create_future()
+        queue.append(turn)
+        self._hand_out()
+        try:
+            return await turn
+        except asyncio.CancelledError:
+            if not turn.cancel() and not turn.cancelled():
+                self._release(_Connection(self, turn.result()))
+            raise
+
+    def _release(self, connection: "_Connection") -> None:
+        if connection.uplink:
+            self._count(connection.uplink, -1)
+            connection.uplink = None
+            self._hand_out()
+
+    def _hand_out(self) -> None:
+        """Give the free connections to those who wait."""
+        for queue, relays in ((self._waiting_for_direct, []), (self._waiting, self._usable_relays())):
+            while queue and self._used < self._max_total and (uplink := self._free_uplink(relays)):
+                if not (turn := queue.popleft()).cancelled():
+                    self._count(uplink, 1)
+                    turn.set_result(uplink)
+
+    def _count(self, uplink: _Uplink, connections: int) -> None:
+        uplink.used += connections
+        self._used += connections
+
+    def _free_uplink(self, relays: list[_Uplink]) -> _Uplink | None:
+        """Return the uplink with the fewest taken connections, of those that have a free one."""
+        best = self._direct if self._direct.used < self._limit.value else None
+        for relay in relays:
+            if relay.used < FIRST_CONNECTIONS and (best is None or relay.used < best.used):
+                best = relay
+        return best
+
+    def _usable_relays(self) -> list[_Uplink]:
+        # A site may end a browser's session when a second address uses it.
+        if self._balancer.relays is None or self._longest_s is None or self._session.has_entered_cookies:
+            return []
+        now, task_id = _now(), self._request.task_id
+        if now - self._relays_at >= BALANCE_INTERVAL_S:
+            nodes = self._balancer.relays.available([task_id]).get(task_id, ())
+            self._relays = [self._known_relays.setdefault(node, _Uplink(node)) for node in nodes]
+            self._relays_at = now
+        return [relay for relay in self._relays if relay.not_before <= now]
+
+    async def fetch(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
+        """Implement `Connection.fetch`."""
+        if not may_be_small(entry, self._session.options):
+            return None
+        relay = connection.uplink
+        if relay is None or relay is self._direct or not is_trusted(entry.url, self._session.links):
+            return await self._fetch_directly(connection, entry)
+        try:
+            return await self._fetch_through(relay, entry)
+        except (AriaClusterError, GatewayError, TimeoutError, msgspec.MsgspecError, ValueError) as error:
+            is_refused = isinstance(error, Conflict)
+            self._pause(relay, error)
+        try:
+            file = await self._fetch_directly(connection, entry)
+        except GatewayError:
+            if is_refused and relay.not_before < math.inf:  # the file is at fault, not the relay
+                relay.not_before, relay.pause_s = 0.0, FIRST_PAUSE_S
+            raise
+        if is_refused:
+            relay.not_before = math.inf
+        return file
+
+    async def _fetch_directly(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
+        """Request the file. If the server seems to refuse so many connections, that is not the file's try."""
+        while True:
+            if connection.uplink is not self._direct:
+                self._release(connection)
+                connection.uplink = await self._take(self._waiting_for_direct)
+            limit, is_raised, others = self._limit.value, self._limit.is_raised, self._direct.used - 1
+            try:
+                return await self._request_file(entry)
+            except GatewayError as error:
+                if is_raised:
+                    is_one_too_many = error.kind in retry.SERVER_PROBLEMS or error.status in _REFUSALS
+                else:
+                    is_one_too_many = error.status == 503 and (others > 0 or self._direct.used > 1)
+                if is_one_too_many or error.kind in retry.SERVER_PROBLEMS:
+                    self._limit.count_refusal(limit, _now())
+                if error.retry_after or not is_one_too_many or self._limit.value >= limit:
+                    raise
+            self._release(connection)
+
+    async def _request_file(self, entry: Entry) -> SmallFile | None:
+        began = _now()
+        file = await fetch_file(self._session, entry, self._admit)
+        if file:
+            now = _now()
+            self._longest_s = max(self._longest_s or 0.0, now - began)
+            self._limit.count_file(len(file.data), now, has_backlog=bool(self._waiting))
+        return file
+
+    async def _fetch_through(self, relay: _Uplink, entry: Entry) -> SmallFile | None:
+        assert self._balancer.relays is not None
+        request = FileRequest(entry.url, entry.path, entry.size, entry.checksum)
+        async with asyncio.timeout(PATIENCE_S + MAX_RELAY_SLOWDOWN * (self._longest_s or 0.0)):
+            with closing(await self._balancer.relays.open(relay.node, self._request.task_id, request)) as body:
+                answer = await _read(body, _MAX_ANSWER_BYTES, self._admit)
+        if (file := _decode_answer(answer or b"")) is None:
+            return None
+        await _check(file.data, entry)
+        if entry.size is None and not (entry.checksum or file.validator):
+            raise Conflict("relay.refused")  # it may be the login page of the relay's network
+        relay.pause_s = FIRST_PAUSE_S
+        self._balancer.relayed_files.count(len(file.data))
+        return file._replace(is_relayed=True)
+
+    def _pause(self, relay: _Uplink, error: Exception) -> None:
+        if relay.not_before <= _now():  # its other requests fail at the same time
+            reason = error.detail if isinstance(error, AriaClusterError) else type(error).__name__
+            log.info("relay left out", task=self._request.task_id, node=relay.node, reason=reason)
+            relay.not_before = _now() + relay.pause_s
+            relay.pause_s = min(MAX_PAUSE_S, 2 * relay.pause_s)
+
+    async def _admit(self, length: int) -> None:
+        while length:
+            granted = await self._request.throttle.take(length)
+            self._request.on_received(granted)
+            length -= granted
+
+
+class _Connection:
+    """Implement `Connection`. `uplink` is None while it waits for another one."""
+
+    def __init__(self, client: _Client, uplink: _Uplink) -> None:
+        self._client = client
+        self.uplink: _Uplink | None = uplink
+
+    async def fetch(self, entry: Entry) -> SmallFile | None:
+        return await self._client.fetch(self, entry)
+
+
+class HttpSmallFiles:
+    """Opens the clients for small files."""
+
+    def __init__(self, network: Network, clock: Clock, balancer: UplinkBalancer) -> None:
+        self._network, self._clock, self._balancer = network, clock, balancer
+
+    def open(self, request: ClientRequest) -> SmallFileClient:
+        """Implement `SmallFileClients`."""
+        spec = request.spec
+        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers)
+        return _Client(session, self._balancer, request)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

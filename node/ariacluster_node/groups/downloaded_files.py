@@ -1,0 +1,113 @@
+"""Find out which files of a group its keepers have, page by page."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.listing import Entry, numbers_of_page
+from ariacluster.domain.task import FINAL, Copy, CopyState, Task
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.state.cluster_state import INACTIVE
+from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.interface import FileRow
+from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.tasks.listings import Listings
+
+ROWS_TIMEOUT_S = 30.0
+"""A node looks at each file of the page, perhaps on a disk that must spin up first."""
+
+_Rows = dict[int, FileRow]
+
+
+class KnownFile(NamedTuple):
+    """An entry of a group, and how far its download has come."""
+
+    entry: Entry
+    is_downloaded: bool
+    """A node has the version that the entry asks for."""
+    may_exist: bool
+    """It is downloaded, or a node that can't be asked may have it."""
+    needs_retry: bool
+    """It has failed, or a keeper lacks it and is not about to get it."""
+    size: int | None
+    """In bytes; that of the download if there is one."""
+    validator: str = ""
+    """That of the download."""
+    is_taken_away: bool = False
+    """It was downloaded, and a user has deleted or moved it everywhere. A request for other files must not bring it back."""
+
+
+@dataclass(frozen=True)
+class DownloadedFiles:
+    replica: Replica
+    listings: Listings
+    task_files: TaskFiles
+
+    async def pages(self, group: Task | None) -> AsyncIterator[list[KnownFile]]:
+        """Yield all entries of a group, also the dropped ones. Raises `Unavailable` if its listing can't be read."""
+        if group is None or group.listing is None:
+            return
+        folders = folders_of(self.replica.state.members)
+        keepers = keeping_folders(group, folders)
+        copies = [copy for copy in group.copies if copy.folder in folders]
+        reachable = (copy.folder for copy in copies if copy.state is not CopyState.AWAY)
+        nodes = {folder: folders[folder].node_for(group).id for folder in reachable if not folders[folder].is_lost}
+        for index in range(len(group.listing.pages)):
+            entries = await self.listings.page(group.listing, index)
+            rows = await self._rows(group, numbers_of_page(index), nodes)
+            # Asking a silent node again would take its timeout for each page.
+            nodes = {folder: nodes[folder] for folder in rows}
+            is_hidden = any(_may_have_files(group, copy) for copy in copies if copy.folder not in rows)
+            settled = [
+                rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
+            ]
+            yield [
+                _known_file(group, number, entry, list(rows.values()), settled, is_hidden)
+                async for number, entry in in_turns(entries.items())
+            ]
+
+    async def _rows(self, group: Task, numbers: range, nodes: dict[str, str]) -> dict[str, _Rows]:
+        """Return the rows of the folders whose node answers."""
+        rows: dict[str, _Rows] = {}
+
+        async def ask(folder: str) -> None:
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(ROWS_TIMEOUT_S):
+                    rows[folder] = await self.task_files.rows(group, numbers, nodes[folder])
+
+        await asyncio.gather(*map(ask, nodes))
+        return rows
+
+
+def _may_have_files(group: Task, copy: Copy) -> bool:
+    return bool(copy.arrived_at or group.result or (group.checkpoint and group.checkpoint.completed_files))
+
+
+def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
+    """Return whether the copy is that of a keeper that has had all files, or has stopped fetching them."""
+    return copy.folder in keepers and (group.state in INACTIVE or copy.state is not CopyState.PARTIAL)
+
+
+def _known_file(
+    group: Task, number: int, entry: Entry, answers: list[_Rows], settled: list[_Rows], is_hidden: bool
+) -> KnownFile:
+    """`answers`: of all folders that could be asked. `is_hidden`: another one may have files."""
+    if not answers:
+        return KnownFile(entry, is_hidden and not entry.is_dropped, is_hidden, group.state in INACTIVE, entry.size)
+    found = [rows[number] for rows in answers if number in rows]
+    if stored := next((row for row in found if _has_file(row, entry)), None):
+        is_lacking = not all(_has_file(rows.get(number), entry) for rows in settled)
+        return KnownFile(entry, True, True, is_lacking, stored.file.size, stored.file.validator)
+    # A row for an older version only waits to be replaced.
+    is_lost = any(row.file.error or row.has(entry) for row in found)
+    is_missing = [row.fault.startswith("file_error.missing") for row in found if row.has(entry)]
+    is_taken_away = bool(is_missing) and all(is_missing) and not (is_hidden or entry.is_dropped)
+    return KnownFile(entry, False, is_hidden, is_lost or group.state in FINAL, entry.size, is_taken_away=is_taken_away)
+
+
+def _has_file(row: FileRow | None, entry: Entry) -> bool:
+    return row is not None and row.has(entry) and not row.fault

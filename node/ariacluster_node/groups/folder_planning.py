@@ -1,0 +1,172 @@
+"""Compare the listing of a folder with the files that its group has, without changing anything."""
+
+import asyncio
+from collections.abc import Iterator
+from itertools import accumulate
+
+from msgspec.structs import replace
+
+from ariacluster.domain import path_patterns, task_validation
+from ariacluster.domain.errors import InvalidInput, ListingFailed
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import GroupSpec
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.groups import LISTING_TIMEOUT_S
+from ariacluster_node.gateway import versions
+from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
+from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
+from ariacluster_node.groups.plan import Plan
+from ariacluster_node.sources.interface import Listing
+from ariacluster_node.system.concurrency import in_turns, run_all
+from ariacluster_node.tasks.listings import file_spec
+
+
+class FolderPlanner:
+    """Fills in one plan. `requested`: the patterns of the request; only these files are checked for changes."""
+
+    def __init__(self, plan: Plan, listing: Listing, requested: GroupSpec, origin_probe: OriginProbe) -> None:
+        self._plan = plan
+        self._listing = listing
+        self._origin_probe = origin_probe
+        self._is_requested = path_patterns.group_selector(requested)
+        self._is_selected = path_patterns.group_selector(plan.group)
+        self._is_known = bytearray(listing.entries.next_number)
+        """For each number in the listing, whether the group has an entry with this path."""
+        self._relinked_count = 0
+        self._valid_folder: str | None = None
+        self._probe_deadline = asyncio.get_running_loop().time() + LISTING_TIMEOUT_S
+
+    async def run(self, downloaded: DownloadedFiles) -> None:
+        """Plan all files. Raises `ListingFailed`."""
+        plan = self._plan
+        async for page in downloaded.pages(plan.known):
+            await self._add_page(page)
+        async for number, listed in in_turns(self._listing.entries):
+            if self._is_requested(listed.path):
+                plan.select(listed)
+            if not self._is_known[number] and self._is_selected(listed.path):
+                plan.count_new(listed)
+                plan.draft.append_new(self._checked(listed))
+        plan.excluded_count = self._listing.file_count - plan.selected.count
+        if plan.changed.count and not plan.replaces and plan.known and (old := plan.known.spec.group):
+            plan.group = replace(plan.group, revision=old.revision)
+            plan.mixed_count = plan.new.count + self._relinked_count if old.revision else 0
+
+    async def _add_page(self, page: list[KnownFile]) -> None:
+        pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
+        differences = await self._compare(pairs)
+        async for file, listed in in_turns(pairs):
+            entry = self._updated(file, listed, differences.get(listed.path)) if listed else self._unlisted(file)
+            self._plan.draft.append(entry, is_changed=entry != file.entry)
+
+    def _find(self, path: str) -> Entry | None:
+        """Return the source's entry for a path that the group has, if it is still selected."""
+        if not (found := self._listing.entries.find(path)):
+            return None
+        self._is_known[found[0]] = True
+        return found[1] if self._is_selected(path) else None
+
+    async def _compare(self, pairs: list[tuple[KnownFile, Entry | None]]) -> dict[str, bool | None]:
+        """Return by path whether the source has another version; None if that is unknown."""
+        differences: dict[str, bool | None] = {}
+        undecided = []
+        async for file, listed in in_turns(pairs):
+            if listed and (self._is_requested(listed.path) or not file.may_exist):
+                differences[listed.path] = has_changed(file, listed)
+                if differences[listed.path] is None and file.validator:
+                    undecided.append((file, listed))
+
+        async def ask_server(files: Iterator[tuple[KnownFile, Entry]]) -> None:
+            async for file, listed in in_turns(files):
+                request = file_spec(self._plan.spec, listed)
+                found = await self._origin_probe.probe(request, local_servers=self._plan.local_servers)
+                if found and found.validator:
+                    differences[listed.path] = not versions.match(file.validator, found.validator)
+
+        left = iter(undecided)
+        try:
+            async with asyncio.timeout_at(self._probe_deadline if undecided else None):
+                await run_all(*(ask_server(left) for _ in range(MAX_PER_SERVER)))
+        except TimeoutError:
+            raise ListingFailed("group.slow_comparison") from None
+        return differences
+
+    def _updated(self, file: KnownFile, listed: Entry, is_changed: bool | None) -> Entry:
+        """Count a file that both the group and the source have, and return its next entry."""
+        plan, old = self._plan, file.entry
+        if old.is_dropped and not self._is_requested(old.path):
+            return old
+        if old.is_dropped:
+            plan.count_new(listed)
+            return replace(old, is_dropped=False) if file.is_downloaded else self._current(old, listed)
+        if file.is_taken_away and not self._is_requested(old.path):
+            plan.dropped.add(old)
+            return replace(old, is_dropped=True)
+        # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.
+        is_pinned = bool(plan.group.revision) and not file.needs_retry
+        if is_changed and (file.may_exist or is_pinned):
+            if not self._is_requested(old.path):
+                return old
+            plan.changed.add(listed)
+            plan.has_gaps |= file.needs_retry
+            return replace(self._checked(listed), changed_at=plan.draft.listed_at) if plan.replaces else old
+        if is_changed or file.needs_retry:
+            plan.retried.add(listed)
+            entry = old if file.may_exist else self._current(old, listed)
+            self._relinked_count += entry != old
+            return entry
+        if self._is_requested(old.path):
+            plan.unchanged_count += 1
+            plan.unverified_count += is_changed is None and file.is_downloaded
+        return old
+
+    def _current(self, old: Entry, listed: Entry) -> Entry:
+        """Return the entry for a file that nobody has. It takes the current link, which may have a new commit."""
+        is_same = (old.size, old.checksum, old.version) == (listed.size, listed.checksum, listed.version)
+        return replace(self._checked(listed), changed_at=old.changed_at if is_same else self._plan.draft.listed_at)
+
+    def _unlisted(self, file: KnownFile) -> Entry:
+        """Count a file that is gone from the source or no longer selected. Drop it if the group can't complete with it."""
+        plan, old = self._plan, file.entry
+        if old.is_dropped:
+            return old
+        is_selected = self._is_selected(old.path)
+        if self._is_requested(old.path):
+            plan.gone.add(replace(old, size=file.size))
+        # A file that is still to come may be in the commit that its link names.
+        is_expected = is_selected and bool(plan.group.revision) and not file.needs_retry
+        is_excluded_fault = file.needs_retry and not is_selected
+        if (file.is_downloaded or is_expected) and not (is_excluded_fault or self._is_in_the_way(old.path)):
+            plan.has_gaps |= file.needs_retry
+            return old
+        plan.dropped.add(old)
+        return replace(old, is_dropped=True)
+
+    def _is_in_the_way(self, path: str) -> bool:
+        """Return whether the source has turned this file into a folder, or one of its folders into a file."""
+        entries, parents = self._listing.entries, accumulate(path.split("/")[:-1], "{}/{}".format)
+        return entries.is_folder(path) or any(entries.find(parent) and self._is_selected(parent) for parent in parents)
+
+    def _checked(self, listed: Entry) -> Entry:
+        """Return an entry as it is stored, without a login. Raises `ListingFailed` if it can't be downloaded."""
+        folder = listed.path.rpartition("/")[0]
+        try:
+            task_validation.check_link(listed.url)
+            if folder != self._valid_folder:
+                task_validation.validate_folder(f"{self._plan.spec.path}/{folder}", "dir")
+        except InvalidInput as error:
+            raise ListingFailed("group.bad_file", path=repr(listed.path[:200]), reason=error.message) from None
+        self._valid_folder = folder
+        if "@" in listed.url and (login := split(listed.url).login) is not None:
+            return replace(listed, url=listed.url.replace(f"{login}@", "", 1))
+        return listed
+
+
+def has_changed(file: KnownFile, listed: Entry) -> bool | None:
+    """Return whether the source has another file than the group has or expects; None if the listing doesn't tell."""
+    old = file.entry
+    if file.size is not None and listed.size not in (None, file.size):
+        return True
+    if old.checksum and listed.checksum and old.checksum.partition("=")[0] == listed.checksum.partition("=")[0]:
+        return old.checksum != listed.checksum
+    return old.version != listed.version if old.version and listed.version else None

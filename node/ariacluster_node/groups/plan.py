@@ -1,0 +1,194 @@
+"""The changes that a request makes to a group, before any of them is committed."""
+
+from dataclasses import dataclass, field
+from tempfile import SpooledTemporaryFile
+
+import msgspec
+from msgspec.structs import replace
+
+from ariacluster.credential_detection import redact_url, secret_fields
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.file_types import type_of
+from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, StoredListing
+from ariacluster.domain.task import GroupSpec, Task, TaskSpec
+from ariacluster.protocol.groups import MAX_NAMED_PATHS, Changes, Paths
+from ariacluster.protocol.requests import TaskPatch
+from ariacluster_node.groups.preview import Tree
+from ariacluster_node.tasks.listings import Listings
+
+SPOOLED_BYTES = 1 << 20
+"""A smaller draft needs no file."""
+
+
+@dataclass
+class Tally:
+    """Counts files."""
+
+    count: int = 0
+    total_bytes: int = 0
+    unsized_count: int = 0
+    first_paths: list[str] = field(default_factory=list)
+
+    def add(self, entry: Entry) -> None:
+        self.count += 1
+        self.total_bytes += entry.size or 0
+        self.unsized_count += entry.size is None
+        if self.count <= MAX_NAMED_PATHS:
+            self.first_paths.append(entry.path)
+
+    def paths(self) -> Paths:
+        return Paths(count=self.count, total_bytes=self.total_bytes, paths=sorted(self.first_paths))
+
+
+class Draft:
+    """The next listing of a group. Its changed pages wait in a temporary file until the request is known to be valid."""
+
+    def __init__(self, old: StoredListing, now: int) -> None:
+        self.old = old
+        self.listed_at = max(now, old.listed_at + 1)
+        self.files = Tally()
+        """The entries that are not dropped."""
+        self._has_secrets = False
+        self._largest = (0, "")
+        """Size and path."""
+        self._entry_count = 0
+        self._page: list[Entry] = []
+        self._is_page_changed = False
+        self._file = SpooledTemporaryFile(SPOOLED_BYTES)  # noqa: SIM115 (see `close`)
+        self._changed_pages: dict[int, int] = {}
+        """Their bytes in the file, by index."""
+
+    def append(self, entry: Entry, *, is_changed: bool) -> None:
+        """Add the entry with the next number, beginning with 1. Raises `ListingFailed`."""
+        if self._entry_count == MAX_ENTRIES:
+            raise ListingFailed("listing.too_many", most=MAX_ENTRIES)
+        if len(self._page) == PAGE_ENTRIES:
+            self._end_page()
+        self._page.append(entry)
+        self._entry_count += 1
+        self._is_page_changed |= is_changed
+        self._has_secrets = self._has_secrets or has_secrets(entry)
+        if not entry.is_dropped:
+            self.files.add(entry)
+            self._largest = max(self._largest, (entry.size or 0, entry.path))
+
+    def append_new(self, entry: Entry) -> None:
+        """Add a file that the group has never had. A node without a leader may have added another version of it, and the
+        two must not look alike when the listings meet."""
+        self.append(replace(entry, changed_at=self.listed_at) if self.old.pages else entry, is_changed=True)
+
+    def _end_page(self) -> None:
+        if self._is_page_changed:
+            try:
+                size = self._file.write(msgspec.msgpack.encode(self._page))
+            except OSError as error:
+                raise ListingFailed("listing.no_room", error=error.strerror) from None
+            self._changed_pages[(self._entry_count - 1) // PAGE_ENTRIES] = size
+        self._page, self._is_page_changed = [], False
+
+    async def store(self, listings: Listings) -> StoredListing:
+        """Store the pages that have changed, and return the listing. Raises `NoQuorum`."""
+        self._end_page()
+        self._file.seek(0)
+        digests = dict(enumerate(self.old.pages))
+        for index, size in self._changed_pages.items():
+            digests[index] = await listings.store_page(msgspec.msgpack.decode(self._file.read(size), type=list[Entry]))
+        return StoredListing(
+            pages=tuple(digests.values()),
+            file_count=self.files.count,
+            total_bytes=min(self.files.total_bytes, 2**62),  # The log has integers of 64 bits.
+            unsized_count=self.files.unsized_count,
+            file_type=type_of(self._largest[1]),
+            listed_at=self.listed_at,
+            has_secrets=self._has_secrets,
+        )
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def has_secrets(entry: Entry) -> bool:
+    if not (entry.headers or entry.options or entry.mirrors):
+        return redact_url(entry.url) != entry.url
+    request = TaskSpec(urls=(entry.url, *entry.mirrors), headers=entry.headers, options=entry.options)
+    return bool(secret_fields(request))
+
+
+@dataclass(kw_only=True)
+class Plan:
+    """One request for a group. The tallies and counts that have no description are those of `Changes`."""
+
+    id: str
+    known: Task | None
+    """None for a new group."""
+    spec: TaskSpec
+    """As it will be but for its listing, with decrypted secrets."""
+    draft: Draft
+    target: str | None = None
+    """The nodes that the request wants as keepers, as in `deliver_to`."""
+    patch: TaskPatch = field(default_factory=TaskPatch)
+    """The edit that a known group gets."""
+    login: str = ""
+    """A new one for the link of a known group."""
+    replaces: bool = False
+    """Changed files are downloaded again."""
+    local_servers: tuple[str, ...] = ()
+    """See `Job`."""
+    listing_id: str = ""
+    selected: Tally = field(default_factory=Tally)
+    """The files that the request itself asks for."""
+    tree: Tree | None = None
+    """Of the `selected` files; only a preview needs it."""
+    excluded_count: int = 0
+    has_gaps: bool = False
+    """A keeper lacks a file that it will only get if the group runs again."""
+    new: Tally = field(default_factory=Tally)
+    renamed: Tally = field(default_factory=Tally)
+    retried: Tally = field(default_factory=Tally)
+    changed: Tally = field(default_factory=Tally)
+    gone: Tally = field(default_factory=Tally)
+    dropped: Tally = field(default_factory=Tally)
+    unchanged_count: int = 0
+    unverified_count: int = 0
+    mixed_count: int = 0
+
+    @property
+    def group(self) -> GroupSpec:
+        assert self.spec.group is not None
+        return self.spec.group
+
+    @group.setter
+    def group(self, group: GroupSpec) -> None:
+        self.spec = replace(self.spec, group=group)
+
+    @property
+    def downloads(self) -> list[Tally]:
+        """The files that a keeper with the whole folder has yet to get."""
+        return [self.new, self.retried, self.changed] if self.replaces else [self.new, self.retried]
+
+    @property
+    def changes_files(self) -> bool:
+        return self.has_gaps or any(files.count for files in (*self.downloads, self.dropped))
+
+    def select(self, entry: Entry) -> None:
+        self.selected.add(entry)
+        if self.tree:
+            self.tree.add(entry)
+
+    def count_new(self, entry: Entry) -> None:
+        self.new.add(entry)
+        if entry.is_renamed:
+            self.renamed.add(entry)
+
+    def changes(self) -> Changes:
+        return Changes(
+            new=self.new.paths(),
+            retried=self.retried.paths(),
+            changed=self.changed.paths(),
+            gone=self.gone.paths(),
+            renamed=self.renamed.paths(),
+            dropped=self.dropped.paths(),
+            unchanged_count=self.unchanged_count,
+            unverified_count=self.unverified_count,
+            mixed_count=self.mixed_count,
+        )

@@ -1,0 +1,84 @@
+"""The files of one folder in a temporary database. A million of them would take 400 MB of memory."""
+
+import sqlite3
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.listing import Entry
+
+ROWS_PER_QUERY = 500
+
+_decode = msgspec.msgpack.Decoder(Entry).decode
+
+
+class EntryTable:
+    """Entries by path, numbered from 0 in the order of their arrival. It also knows the folders above them.
+
+    Several requests may share a table, so it is deleted when the last one drops it. Its methods raise `ListingFailed` if the
+    disk is full.
+    """
+
+    def __init__(self) -> None:
+        # Without a name, SQLite uses a file that nobody else can open, and only once its cache of 2 MB is full.
+        self._database = sqlite3.connect("", check_same_thread=False)
+        self._close = weakref.finalize(self, self._database.close)
+        self._run("PRAGMA journal_mode = OFF")
+        self._run("CREATE TABLE paths (path TEXT PRIMARY KEY, number INTEGER, entry BLOB) WITHOUT ROWID")
+        self._last_folder = ""
+        self.next_number = 0
+
+    def add(self, entry: Entry) -> str:
+        """Add a file. If that is impossible, return the path that is taken: its own, or that of a folder above it."""
+        folder = entry.path.rpartition("/")[0]
+        if folder != self._last_folder and (taken := self._add_folder(folder)):
+            return taken
+        self._last_folder = folder
+        row = entry.path, self.next_number, msgspec.msgpack.encode(entry)
+        if not self._run("INSERT OR IGNORE INTO paths VALUES (?, ?, ?)", *row).rowcount:
+            return entry.path
+        self.next_number += 1
+        return ""
+
+    def _add_folder(self, path: str) -> str:
+        missing = []
+        while path and not self.is_folder(path):
+            # Some tools mark a folder on S3 with an empty object.
+            if (found := self.find(path)) and found[1].size != 0:
+                return path
+            missing.append(path)
+            path = path.rpartition("/")[0]
+        for folder in missing:
+            self._run("REPLACE INTO paths (path) VALUES (?)", folder)
+        return ""
+
+    def update(self, entry: Entry) -> None:
+        """Replace the entry with this path."""
+        self._run("UPDATE paths SET entry = ? WHERE path = ?", msgspec.msgpack.encode(entry), entry.path)
+
+    def find(self, path: str) -> tuple[int, Entry] | None:
+        """Return the number and the entry of a file."""
+        row = self._run("SELECT number, entry FROM paths WHERE path = ? AND entry NOTNULL", path).fetchone()
+        return (row[0], _decode(row[1])) if row else None
+
+    def is_folder(self, path: str) -> bool:
+        return bool(self._run("SELECT 1 FROM paths WHERE path = ? AND entry ISNULL", path).fetchone())
+
+    def __iter__(self) -> Iterator[tuple[int, Entry]]:
+        """Yield the numbers and entries, sorted by path. The table may be changed meanwhile."""
+        query, last = "SELECT path, number, entry FROM paths WHERE path > ? ORDER BY path LIMIT ?", ""
+        while rows := self._run(query, last, ROWS_PER_QUERY).fetchall():
+            yield from ((number, _decode(entry)) for _, number, entry in rows if entry)
+            last = rows[-1][0]
+
+    def close(self) -> None:
+        self._close()
+
+    def _run(self, statement: str, *values: Any) -> sqlite3.Cursor:
+        try:
+            return self._database.execute(statement, values)
+        except sqlite3.OperationalError as error:
+            raise ListingFailed("listing.no_room", error=str(error)) from None

@@ -1,0 +1,256 @@
+"""Publish the files of a group in parts: sync them, add their rows to its manifest, then link them. Blocking.
+
+A crash in between leaves rows whose files are missing, and those are fetched again. A keeper's files get their exact names.
+"""
+
+import functools
+import hashlib
+import os
+import tempfile
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.file_names import portable_name
+from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster_node.storage.download_folder import DownloadFolder
+from ariacluster_node.storage.finished_downloads import SYNC_POOL
+from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile, NewFile
+from ariacluster_node.storage.manifests import Manifest, Manifests
+from ariacluster_node.storage.publisher import Publisher, attempt, checked, local_paths, move_to_free_name
+from ariacluster_node.storage.safe_paths import (
+    fingerprint_of,
+    has_owner,
+    is_unchanged,
+    open_regular,
+    remove,
+    set_owner,
+    sync_path,
+)
+from ariacluster_node.storage.transfer import set_time
+
+SYNC_THREADS = 8
+"""Concurrent fsyncs share the disk's flushes."""
+
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+
+
+class _Staged(NamedTuple):
+    """A file on the disk of its destination, and the row that it will have."""
+
+    source: str
+    row: ManifestFile
+
+
+class PartPublisher:
+    """Publishes parts in one download folder. `incoming` returns a task's scratch folder on the disk of a `dir`."""
+
+    def __init__(
+        self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, incoming: Callable[[str, str], Path]
+    ) -> None:
+        self._root = folder.root
+        self._manifests = manifests
+        self._publisher = publisher
+        self._incoming = incoming
+
+    def publish(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
+        """Publish files by number, and return the errors of single ones, which their rows record, too.
+
+        Raises `OSError` and `Unavailable` if the disk fails.
+        """
+        incoming = self._incoming(head.task, head.dir)
+        head = replace(head, ignores_case=self._publisher.ignores_case(incoming))
+        old = self._manifests.files_of(head.id, files)
+        # Two nodes may have given a number to different files while they were apart.
+        displaced = {number: old.pop(number) for number in list(old) if old[number].name != files[number].row.name}
+        self._manifests.set_aside(head, [row for row in displaced.values() if row.claim])
+        errors: dict[int, Unavailable] = {}
+        with ExitStack() as cleanup:
+            staged = self._stage(head, files, errors, cleanup)
+            rows, moves = {}, {}
+            for number, file in staged.items():
+                planned = attempt("storage.cannot_publish", self._plan, head, file, old.get(number))
+                if isinstance(planned, Unavailable):
+                    errors[number] = planned
+                elif planned.fingerprint:
+                    rows[number] = planned
+                else:
+                    moves[number] = _Staged(file.source, planned)
+            self._manifests.save_part(head, {number: file.row for number, file in moves.items()})
+            rows |= self._move_all(head, moves, errors)
+        for number, error in errors.items():
+            rows[number] = with_error(old.get(number), files[number].row, error.message)
+        self._manifests.save_part(head, rows)
+        return errors
+
+    def _stage(
+        self, head: Manifest, files: Mapping[int, NewFile], errors: dict[int, Unavailable], cleanup: ExitStack
+    ) -> dict[int, _Staged]:
+        """Choose the paths, and write and sync the files that are in memory."""
+
+        @functools.cache
+        def scratch_in(incoming: Path) -> Path:
+            scratch = Path(tempfile.mkdtemp(dir=incoming))
+            cleanup.callback(remove, scratch)
+            return scratch
+
+        @functools.cache
+        def place_of(folder: str) -> tuple[str, Path]:
+            """Return the path that a folder has on this disk, and the scratch folder for its files."""
+            if not (self._root / checked(folder)).is_dir():
+                [folder] = local_paths([folder], scratch_in(self._incoming(head.task, head.dir)))
+            return folder, scratch_in(self._incoming(head.task, folder))
+
+        def path_of(name: str) -> tuple[str, Path]:
+            folder, _, name = f"{head.dir}/{name}".lstrip("/").rpartition("/")
+            folder, scratch = place_of(folder)
+            if portable_name(checked(name)) != name:
+                [name] = local_paths([name], scratch)
+            return checked(f"{folder}/{name}"), scratch
+
+        staged, written, claim = {}, [], self._manifests.next_stamp()
+        for number, (row, content) in files.items():
+            if isinstance(found := attempt("storage.cannot_publish", path_of, row.name), Unavailable):
+                errors[number] = found
+                continue
+            path, scratch = found
+            if isinstance(content, bytes):
+                written.append(source := f"{scratch}/{number}")
+                _write(source, content, row.modified)
+                row = replace(row, digests=row.digests or digest_of_small(content))
+            else:
+                source = os.fspath(content)
+            set_owner(source, head.id)
+            staged[number] = _Staged(
+                source, replace(row, modified=os.lstat(source).st_mtime_ns, path=path, claim=claim)
+            )
+        list(
+            SYNC_POOL.map(_sync_all, [written[start::SYNC_THREADS] for start in range(min(SYNC_THREADS, len(written)))])
+        )
+        return staged
+
+    def _plan(self, head: Manifest, file: _Staged, old: ManifestFile | None) -> ManifestFile:
+        """Return the row to record. It has a fingerprint if the file at its path can stay, because it is identical."""
+        row, target = file.row, f"{self._root}/{file.row.path}"
+        if not os.path.lexists(target):
+            return row
+        owner = self._manifests.owner_of(row.path)
+        is_own = owner is not None and owner.is_version_of(head, row.name)
+        if status := self._find_identical(file):
+            found = replace(row, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
+            if has_owner(target, head.id) and (is_own or owner is None):
+                return found  # Another attempt in this folder was faster.
+            if owner is None or not is_unchanged(status, owner.file.size, owner.file.modified):
+                return replace(found, is_borrowed=True)
+            # A keeper inherits the files of a removed task. A folder that the files only pass through must not take them along.
+            if not (owner.head.task or owner.file.is_borrowed or head.naming.renames):
+                return replace(row, replaces=found.fingerprint)
+            return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
+        if old and old.replaces and old.replaces == fingerprint_of(os.lstat(target)):
+            return replace(row, replaces=old.replaces)  # A crash has interrupted its replacement.
+        if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
+            return replace(row, replaces=replaces)
+        if not head.naming.renames or row.is_displaced:
+            raise Unavailable(OTHER_CONTENT, path=row.path)
+        # The file only passes through this folder, so any name will do.
+        path = old.path if old and old.is_displaced else self._publisher.free_path(row.path, set(), head.naming)
+        return self._plan(head, _Staged(file.source, replace(row, path=path, is_displaced=True)), old)
+
+    def _find_identical(self, file: _Staged) -> os.stat_result | None:
+        """Return the status of the file at the destination if it has the same bytes."""
+        with suppress(FileNotFoundError, NotFound), open(open_regular(self._root, file.row.path), "rb") as existing:
+            status = os.fstat(existing.fileno())
+            is_same = status.st_size == file.row.size
+            with open(file.source, "rb") as new:
+                while is_same and (block := new.read(BLOCK_BYTES)):
+                    is_same = block == existing.read(BLOCK_BYTES)
+            if is_same and fingerprint_of(os.fstat(existing.fileno())) == fingerprint_of(status):
+                return status
+        return None
+
+    def _move_all(
+        self, head: Manifest, moves: Mapping[int, _Staged], errors: dict[int, Unavailable]
+    ) -> dict[int, ManifestFile]:
+        """Move the files to their paths, and return their rows."""
+        changed: set[Path] = set()
+        prepare = functools.cache(functools.partial(self._publisher.prepare, changed))
+
+        def move(file: _Staged) -> ManifestFile:
+            if permissions := prepare(file.row.path.rpartition("/")[0], True):
+                permissions.apply(Path(file.source))
+            target = f"{self._root}/{file.row.path}"
+            if not _move(file, target):
+                # Another node of this folder may have published the same file since the plan.
+                if not (row := self._plan(head, file, None)).fingerprint:
+                    raise Unavailable(OTHER_CONTENT, path=row.path)
+                return row
+            with suppress(FileNotFoundError):
+                if is_unchanged(status := os.lstat(target), file.row.size, file.row.modified):
+                    return replace(file.row, fingerprint=fingerprint_of(status), replaces="")
+            return replace(file.row, replaces="")  # Somebody has already changed it.
+
+        rows = {}
+        with self._publisher.folders_lock:
+            for number, file in moves.items():
+                if isinstance(moved := attempt("storage.cannot_publish", move, file), Unavailable):
+                    errors[number] = moved
+                else:
+                    rows[number] = moved
+        for folder in changed:
+            with suppress(FileNotFoundError):  # Somebody has taken it away already.
+                sync_path(folder)
+        return rows
+
+
+def with_error(row: ManifestFile | None, wanted: ManifestFile, error: str) -> ManifestFile:
+    """Return the row of a file that has failed to become `wanted`. An older version of the file stays as it is."""
+    if row is None or not row.path:
+        row = ManifestFile(name=wanted.name, size=0, modified=0, changed_at=wanted.changed_at)
+    return replace(row, error=error)
+
+
+def as_removed(_number: int, row: ManifestFile | None) -> ManifestFile:
+    """Return the row of a file that has left its group. It keeps its path, so that the file is replaced if it comes back."""
+    if row is None or row.is_borrowed or not row.is_hashed:
+        return ManifestFile(name="", size=0, modified=0)
+    return replace(row, name="")
+
+
+def digest_of_small(data: bytes) -> bytes:
+    """Return `ManifestFile.digests` for a file of at most one block."""
+    return hashlib.sha256(data).digest() if data else b""
+
+
+def _write(path: str, data: bytes, modified: int) -> None:
+    descriptor = os.open(path, _CREATE, 0o666)
+    try:
+        left = memoryview(data)
+        while left:
+            left = left[os.write(descriptor, left) :]
+    finally:
+        os.close(descriptor)
+    if modified:
+        set_time(path, modified)
+
+
+def _sync_all(paths: Iterable[str]) -> None:
+    for path in paths:
+        sync_path(path)
+
+
+def _move(file: _Staged, target: str) -> bool:
+    """Move the file, unless another one than it `replaces` has its name."""
+    with suppress(FileNotFoundError):
+        if file.row.replaces and fingerprint_of(os.lstat(target)) == file.row.replaces:
+            os.replace(file.source, target)
+            return True
+    try:
+        os.link(file.source, target, follow_symlinks=False)
+    except OSError:
+        return move_to_free_name(Path(file.source), Path(target), reserved=False)
+    os.unlink(file.source)
+    return True

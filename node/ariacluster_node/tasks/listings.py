@@ -1,0 +1,73 @@
+"""Store and read the listings of groups. Each page is a compressed document."""
+
+import zlib
+from collections.abc import AsyncIterator, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from ariacluster.credential_detection import is_trusted, with_links, with_login
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
+from ariacluster.domain.task import Listed, TaskSpec
+from ariacluster.domain.url_parser import split
+from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.tasks.uploads import Documents
+
+MAX_PAGE_BYTES = 64 << 20
+"""Limit of a page after decompression. A usual one has 2 MB."""
+
+_decode = msgspec.msgpack.Decoder(list[Entry]).decode
+
+
+class Listings:
+    """The listings of all groups."""
+
+    def __init__(self, documents: Documents) -> None:
+        self._documents = documents
+
+    async def store_page(self, entries: Sequence[Entry]) -> str:
+        """Store a page on a majority of the voters, and return its digest. Raises `NoQuorum` and `InvalidInput`."""
+        return await self._documents.store(await finish_in_thread(_compress, entries))
+
+    async def page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
+        """Return the entries of a page by number, also the dropped ones. The first page has the index 0.
+
+        Raises `Unavailable` if no node can send the page now, and `InvalidInput` if it is no page.
+        """
+        entries = await finish_in_thread(_decompress, await self._documents.data_of(listing.pages[index]))
+        return dict(zip(numbers_of_page(index), entries, strict=False))
+
+    async def pages(self, listing: StoredListing) -> AsyncIterator[dict[int, Entry]]:
+        """Yield each `page`."""
+        for index in range(len(listing.pages)):
+            yield await self.page(listing, index)
+
+
+def file_spec(group: TaskSpec, entry: Entry) -> TaskSpec:
+    """Return the request for one file, not yet validated. The secrets of `group` must be decrypted."""
+    if group.urls:
+        login = split(group.urls[0]).login
+        is_for_server = login and is_trusted(entry.url, group.urls)
+        spec = with_links(group, [with_login(entry.url, login) if login and is_for_server else entry.url])
+    else:
+        headers, options = group.headers or entry.headers, entry.options | group.options
+        spec = replace(group, urls=(entry.url, *entry.mirrors), headers=headers, options=options)
+    folder, _, name = f"{group.path}/{entry.path}".rpartition("/")
+    listed = Listed(size=entry.size, version=entry.version)
+    return replace(spec, dir=folder, out=name, checksum=entry.checksum, group=None, listed=listed)
+
+
+def _compress(entries: Sequence[Entry]) -> bytes:
+    data = msgspec.msgpack.encode(entries)
+    if len(data) > MAX_PAGE_BYTES:
+        raise InvalidInput("listing.too_large")
+    return zlib.compress(data)
+
+
+def _decompress(data: bytes) -> list[Entry]:
+    try:
+        entries = _decode(zlib.decompressobj().decompress(data, MAX_PAGE_BYTES))
+    except (zlib.error, ValueError, msgspec.MsgspecError) as error:
+        raise InvalidInput("peer.not_decodable", error=error) from None
+    return entries[:PAGE_ENTRIES]

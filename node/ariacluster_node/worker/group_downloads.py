@@ -1,0 +1,167 @@
+"""Show each group to the worker as one download, so that it starts, stops and reports it like any other."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
+from ariacluster_node.files.group_transfer import TransferContext
+from ariacluster_node.gateway.interface import SmallFileClients
+from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.tasks.listings import Listings
+from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, GroupOrigin, OriginContext
+from ariacluster_node.worker.group_run import GroupRun
+
+
+class GroupDownloads:
+    """Implement `Downloader`. It runs groups itself, passes other jobs on to `aria2`, and hides the files of groups there."""
+
+    def __init__(
+        self,
+        aria2: Downloader,
+        small_files: SmallFileClients,
+        storage: DownloadStorage,
+        transfers: TransferContext,
+        listings: Listings,
+    ) -> None:
+        self._aria2 = aria2
+        self._transfers = transfers
+        self._listings = listings
+        self._origins = OriginContext(
+            aria2, small_files, storage, lambda: transfers.replica.state.settings, self._notify
+        )
+        self._runs: dict[str, GroupRun] = {}
+        self._started: dict[str, asyncio.Task[None]] = {}
+        """The runs that have got a slot."""
+        self._aria2_users = 0
+        """The active downloads of other tasks."""
+        self._limits = self._aria2_limits = Aria2Limits(slots=0)
+        self._callbacks: list[Callable[[], None]] = []
+
+    async def run(self) -> None:
+        """Stop all groups when cancelled, because nothing else would end their work."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._stop(list(self._runs))
+
+    @property
+    def version(self) -> str:
+        return self._aria2.version
+
+    @property
+    def exit_count(self) -> int:
+        return self._aria2.exit_count
+
+    @property
+    def crash_count(self) -> int:
+        return self._aria2.crash_count
+
+    async def start(self) -> None:
+        await self._aria2.start()
+
+    async def stop(self) -> None:
+        await self._aria2.stop()
+
+    async def add_all(self, jobs: Sequence[Job]) -> list[AriaClusterError | None]:
+        await self._stop([job.gid for job in jobs])
+        for job in jobs:
+            if job.group:
+                origin = GroupOrigin(self._origins, job)
+                self._runs[job.gid] = GroupRun(self._transfers, self._listings, origin, job.group)
+                self._notify()
+        others = [job for job in jobs if not job.group]
+        errors = dict(
+            zip((job.gid for job in others), await self._aria2.add_all(others) if others else (), strict=True)
+        )
+        return [errors.get(job.gid) for job in jobs]
+
+    async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
+        others = [gid for gid in gids if gid not in self._runs]
+        await self._stop(gids)
+        errors = dict(zip(others, await self._aria2.remove_all(others) if others else (), strict=True))
+        return [errors.get(gid) for gid in gids]
+
+    async def _stop(self, gids: Sequence[str]) -> None:
+        stopped = [self._started[gid] for gid in gids if gid in self._started]
+        for work in stopped:
+            work.cancel()
+        if stopped:
+            await asyncio.wait(stopped)
+        for gid in gids:
+            self._runs.pop(gid, None)
+            self._started.pop(gid, None)
+
+    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
+        if gid in self._runs:
+            self._runs[gid].origin.options = options
+        else:
+            await self._aria2.change_options(gid, options)
+
+    async def reorder(self, gids: Sequence[str]) -> None:
+        for gid in gids:
+            if gid in self._runs:
+                self._runs[gid] = self._runs.pop(gid)
+        await self._aria2.reorder([gid for gid in gids if gid not in self._runs])
+
+    async def poll(self) -> dict[str, Download]:
+        origins = [(run.origin, dict(run.origin.large_files)) for run in self._runs.values()]
+        polled = await self._aria2.poll()
+        for origin, added in origins:
+            await origin.observe(polled, added)
+        downloads = {gid: download for gid, download in polled.items() if not gid.startswith(FILE_GID_PREFIX)}
+        active = sum(download.status == "active" for download in downloads.values())
+        for gid, run in self._runs.items():
+            running = sum(not work.done() for work in self._started.values())
+            if gid not in self._started and running + active < max(1, self._limits.slots):
+                self._started[gid] = asyncio.create_task(run.run())
+                self._started[gid].add_done_callback(lambda _: self._notify())
+            downloads[gid] = run.status() if gid in self._started else Download(gid=gid, status="waiting")
+        self._aria2_users = active
+        with suppress(Unavailable):  # They apply when aria2 is back.
+            await self._share_limits()
+        return downloads
+
+    async def set_limits(self, limits: Aria2Limits) -> None:
+        self._limits = limits
+        await self._share_limits()
+
+    async def _share_limits(self) -> None:
+        """Give each group one of the slots, whatever it runs in aria2, and its small files a part of the speed limit."""
+        origins = [run.origin for run in self._runs.values()]
+        large_files = sum(len(origin.large_files) for origin in origins)
+        small_users = sum(bool(origin.requests) for origin in origins)
+        limit = self._limits.download_limit
+        share = max(1, limit // max(1, self._aria2_users + large_files + small_users)) if limit else 0
+        for origin in origins:
+            origin.node_limit = share
+        limits = replace(
+            self._limits,
+            slots=max(1, max(0, self._limits.slots - len(origins)) + large_files),
+            download_limit=max(share, limit - share * small_users),
+        )
+        if self._limits.slots and limits != self._aria2_limits:
+            self._aria2_limits = limits
+            await self._aria2.set_limits(limits)
+
+    async def detail(self, gid: str) -> Detail | None:
+        return await (self._runs[gid].origin.detail() if gid in self._runs else self._aria2.detail(gid))
+
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        return self._aria2.read(gid, path, start, stop)
+
+    def totals(self) -> Aria2Totals:
+        totals = self._aria2.totals()
+        small = sum(run.origin.received.speed for run in self._runs.values())
+        return replace(totals, download_speed=totals.download_speed + small)
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        self._callbacks.append(callback)
+        self._aria2.on_change(callback)
+
+    def _notify(self) -> None:
+        for callback in self._callbacks:
+            callback()

@@ -1,0 +1,151 @@
+"""Compare the groups in the table with the disks."""
+
+from collections.abc import Iterator
+
+from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.retry import details_of
+from tests.file_simulation.cluster import Cluster
+from tests.file_simulation.disks import Folder
+
+from .disks import GroupDisks
+
+
+class GroupChecks:
+    """Each check yields what is wrong."""
+
+    def __init__(self, cluster: Cluster, disks: GroupDisks) -> None:
+        self._cluster, self._disks, self._origin = cluster, disks, cluster.origin
+        self._groups = cluster.truth.tasks
+        self._markers: dict[str, Folder] = {}
+        self._dropped: set[tuple[str, str]] = set()
+        """The files that have ever left a group, with its id. They stay on the disks."""
+        self._listed: dict[str, set[str]] = {}
+
+    def on_changed(self, group: Task) -> None:
+        for member in self._cluster.truth.members.values():
+            self._markers[member.folder] = self._cluster.machines[member.name].folder
+        for copy in group.copies:
+            self._disks.visitors[self._markers[copy.folder]].add(group.id)
+        paths = set(self._origin.entries(group))
+        self._dropped |= {(group.id, path) for path in self._listed.get(group.id, set()) - paths}
+        self._listed[group.id] = paths
+        # A folder that has dropped its copy no longer knows the files that had left the group.
+        for folder in set(self._disks.folders) - {self._markers[copy.folder] for copy in group.copies}:
+            for path, file in folder.files.items():
+                file.may_stay |= (file.task, path) in self._dropped
+
+    def when_completed(self, group: Task) -> Iterator[str]:
+        """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
+        folders = folders_of(self._cluster.truth.members)
+        reachable = {self._markers[marker] for marker, folder in folders.items() if folder.takes_files}
+        keepers = self._keepers(group)
+        if all(self._lacks(group, folder) for folder in keepers):
+            yield f"{group.id} is completed before its files have arrived"
+        yield from self._incomplete(group, keepers & reachable, "is completed, but")
+
+    def when_failed(self, group: Task) -> Iterator[str]:
+        """Check that after a bad file, the folder of the attempt lacks no more files than the error counts."""
+        if details_of(group.reason).get("status") != "404":
+            return
+        machine = self._cluster.machines[(group.node or "")[0]]
+        lacking = self._lacks(group, machine.folder)
+        failed = int(details_of(group.reason).get("failed", 1))
+        if len(lacking) > failed and not self._is_shared(machine.folder):
+            yield f"a bad file has kept others away: {lacking} of {group.id}"
+
+    def when_settled(self) -> Iterator[str]:
+        """Check a cluster that has healed. Bad files and those of the user are still there."""
+        yield from self.when_deleted()
+        for group in self._groups.values():
+            if group.state is TaskState.COMPLETED:
+                yield from self._incomplete(group, self._keepers(group) & self._running(), "has settled, but")
+
+    def when_finished(self) -> Iterator[str]:
+        """Check a cluster in which nothing keeps the groups from completing."""
+        self._disks.touched_at.clear()
+        for group in self._groups.values():
+            keepers = self._keepers(group) & self._running()
+            if not (keepers and self.can_run(group)) or self._meets_other_group(group):
+                continue
+            if group.state is not TaskState.COMPLETED:
+                yield f"a group does not complete: {group}"
+            yield from self._incomplete(group, keepers, "is finished, but")
+            copies = [copy for copy in group.copies if self._markers[copy.folder] in self._running()]
+            if any(copy.job for copy in copies):
+                yield f"a job does not end: {group}"
+            wanted = len(self._running()) if group.spec.copies == "all" else int(group.spec.copies or 1)
+            if len(keepers) < min(wanted, len(self._running()) - sum(copy.left_out for copy in copies)):
+                yield f"copies are lacking: {group}"
+            for folder in self._running() - keepers if len(keepers) >= wanted else ():
+                if left := self._own_files(folder, group.id):
+                    yield f"a temporary copy is left in {folder.name}: {left} of {group}"
+
+    def when_deleted(self) -> Iterator[str]:
+        for folder in self._disks.folders:
+            self._disks.compare(folder)
+        for group_id in sorted(self._disks.removed):
+            for folder in self._running() if self._disks.wishes[group_id].is_deleted else ():
+                if left := self._own_files(folder, group_id):
+                    yield f"a file of a deleted group is left in {folder.name}: {left} of {group_id}"
+        for machine in self._cluster.machines.values():
+            for staged in machine.folder.root.glob(f"{STAGING}/{machine.id}/**/*") if machine.node else ():
+                groups = [group for group in self._groups.values() if group.id in staged.parts]
+                if staged.is_file() and not any(map(_may_continue, groups)):
+                    yield f"a staged file is left: {staged}"
+
+    def can_run(self, group: Task) -> bool:
+        nodes = {machine.id for machine in self._cluster.machines.values() if machine.node}
+        members = self._cluster.truth.members.values()
+        return any(member.id in nodes and member.may_run(group.spec.node, ()) for member in members)
+
+    def _keepers(self, group: Task) -> set[Folder]:
+        """Return those that the user has asked for, and those that the table claims."""
+        members = {member.folder for member in self._cluster.truth.members.values()}
+        copies = [copy for copy in group.copies if copy.folder in members]
+        claimed = [copy for copy in copies if not copy.surplus] or copies
+        return self._disks.keepers(group.id) | {self._markers[copy.folder] for copy in claimed}
+
+    def _running(self) -> set[Folder]:
+        return {machine.folder for machine in self._cluster.machines.values() if machine.node}
+
+    def _lacks(self, group: Task, folder: Folder) -> list[str]:
+        """Return the files that are missing or have another version, and which the user has not touched."""
+        entries = self._origin.entries(group)
+        untouched = [path for path in entries if (folder, path) not in self._disks.touched_at]
+        if self._is_shared(folder):
+            return [path for path in untouched if path not in folder.files]
+        return [path for path in untouched if not self._origin.is_right(path, entries[path], _content(folder, path))]
+
+    def _is_shared(self, folder: Folder) -> bool:
+        """Return whether two groups have been in the folder. One may have borrowed a file that the other replaces."""
+        return len(self._disks.visitors[folder]) > 1
+
+    def _incomplete(self, group: Task, keepers: set[Folder], when: str) -> Iterator[str]:
+        for folder in sorted(keepers, key=lambda folder: folder.name):
+            if lacking := self._lacks(group, folder):
+                yield f"{group.id} {when} a keeper lacks files: {lacking} in {folder.name}"
+        for path in self._origin.entries(group):
+            untouched = (one for one in keepers if (one, path) not in self._disks.touched_at)
+            if len({_content(folder, path) for folder in untouched if not self._is_shared(folder)}) > 1:
+                yield f"{group.id} {when} its keepers have two versions of {path}"
+
+    def _meets_other_group(self, group: Task) -> bool:
+        """Return whether another group has had a copy in one of its folders. Each may keep its version of a file."""
+        return any(group.id in ids and len(ids & self._groups.keys()) > 1 for ids in self._disks.visitors.values())
+
+    def _own_files(self, folder: Folder, group_id: str) -> list[str]:
+        """Return the files that a group must take along. One that another group may have borrowed stays for good."""
+        if self._is_shared(folder):
+            return []
+        own = (path for path, file in folder.files.items() if file.task == group_id and not file.may_stay)
+        return [path for path in own if (group_id, path) not in self._dropped]
+
+
+def _may_continue(group: Task) -> bool:
+    return group.state is not TaskState.COMPLETED or any(copy.job for copy in group.copies)
+
+
+def _content(folder: Folder, path: str) -> bytes | None:
+    return folder.files[path].content if path in folder.files else None

@@ -1,0 +1,80 @@
+"""The judge of every file of a group that a node publishes, replaces or deletes."""
+
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.file_simulation.disks import BLOCK_BYTES, CHECK_S, TASK_ID, Disks, File, Folder, Wish
+from tests.file_simulation.origin import Origin
+
+
+class GroupDisks(Disks):
+    """A file is known by its path, because it has several versions, and two groups may share it."""
+
+    def __init__(
+        self, folders: list[Folder], origin: Origin, note: Callable[[str], None], fail: Callable[[str], None]
+    ) -> None:
+        super().__init__(folders, note, fail)
+        self.origin = origin
+        self.wishes = defaultdict(lambda: Wish({}, []))  # The node chooses the id of a group.
+        self.targets: dict[str, set[Folder]] = defaultdict(set)
+        """By group, the folders for which a node has confirmed it."""
+        self.released: dict[str, set[Folder]] = defaultdict(set)
+        """By group, the folders that a request of the user may have taken it from."""
+        self.visitors: dict[Folder, set[str]] = defaultdict(set)
+        """The groups that have ever had a copy in each folder."""
+        self.removed: set[str] = set()
+        self.touched_at: dict[tuple[Folder, str], float] = {}
+        """When the user has last written or deleted the file at a path."""
+
+    def keepers(self, group_id: str) -> set[Folder]:
+        return self.targets[group_id] - self.released[group_id]
+
+    def take(self, folder: Folder, path: str) -> File:
+        self.touched_at[folder, path] = time.time()
+        return super().take(folder, path)
+
+    def _on_interrupted(self) -> None:
+        for file in (file for folder in self.folders for file in folder.files.values()):
+            file.may_stay |= file.arrived_at == time.time() and len(file.content) > BLOCK_BYTES
+
+    def _on_moved(self, source: str, target: Path) -> None:
+        if (place := self._place_of(target)) is None:
+            return
+        (folder, path), group_id, content = place, TASK_ID.findall(source)[-1], target.read_bytes()
+        self._note(f"publishes {folder.name}/{path} of {group_id}: {content[:8]!r}")
+        self.on_event()
+        if not self.origin.commit_of(path, content):
+            self._fail(f"wrong bytes were published: {folder.name}/{path} of {group_id}")
+        if old := folder.files.get(path):
+            is_of_other_keeper = old.task not in (group_id, *self.removed) and folder in self.keepers(old.task)
+            if not old.task:
+                self._fail(f"a file of the user was overwritten: {folder.name}/{path}")
+            elif is_of_other_keeper and old.content != content:
+                self._fail(f"a file of another group was overwritten: {folder.name}/{path} of {old.task}")
+        folder.files[path] = File(content, group_id, time.time())
+        self.arrivals[folder.name, group_id, content] += 1
+
+    def _on_deleted(self, path: Path) -> None:
+        if (place := self._place_of(path)) is None:
+            return
+        folder, name = place
+        file = folder.files.pop(name)
+        self._note(f"deletes {folder.name}/{name} of {file.task}")
+        if not file.task:
+            self._fail(f"a file of the user was deleted: {folder.name}/{name}")
+        elif self.wishes[file.task].is_deleted:
+            return
+        elif folder in self.keepers(file.task):
+            self._fail(f"a keeper has lost a file: {folder.name}/{name} of {file.task}")
+        elif not any(self._vouches_for(other, name) for other in self.folders if other is not folder):
+            self._fail(f"the last copy was deleted: {folder.name}/{name} of {file.task}")
+
+    def _vouches_for(self, folder: Folder, path: str) -> bool:
+        """Return whether the folder has a version of the file, or may have had one when a proof was made."""
+        if (file := folder.files.get(path)) and self.origin.commit_of(path, file.content):
+            return True
+        taken_at = self.touched_at.get((folder, path), 0)
+        proofs = (at for where, _, at, _ in self._proofs if where is folder)
+        return time.time() <= taken_at + CHECK_S and any(taken_at - CHECK_S <= at <= taken_at for at in proofs)

@@ -1,0 +1,85 @@
+"""Mutations that each take one safeguard for groups out of the node. The simulation must notice all of them."""
+
+from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.group_copy import GroupCopy
+from ariacluster_node.files.group_transfer import GroupTransfer
+from ariacluster_node.state import file_locations, keepers
+from ariacluster_node.storage.interface import FileRow
+from ariacluster_node.storage.parts import PartPublisher
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.worker.group_run import GroupRun
+from tests.file_simulation.mutations import Mutation
+
+MUTATIONS = {
+    "keepers-stay": Mutation(
+        keepers.reopened,
+        "copy.folder in keeping or not copy.surplus",
+        "copy.folder in keeping[-1:]",
+        "a keeper has lost a file",
+        "add rest add rest",
+    ),
+    "all-keepers-awaited": Mutation(
+        file_locations.is_delivered,
+        " and not is_awaited(task, folders)",
+        "",
+        "is completed, but a keeper lacks files",
+        "add rest add rest update rest",
+    ),
+    "versions-in-rows": Mutation(
+        FileRow.has,
+        " and self.file.changed_at == entry.changed_at",
+        "",
+        "is completed before",
+        "add rest update rest",
+    ),
+    "compared-copies": Mutation(
+        GroupCopy._has_same_bytes,
+        "return row.digests == offer.row.digests",
+        "return True",
+        "a keeper lacks files|two versions",
+        "add add rest kill update rest",
+    ),
+    "batch-digests": Mutation(
+        GroupTransfer._fetch_batch,
+        " and digest_of_small(data) == row.digests",
+        "",
+        "wrong bytes were published",
+        "add rest damage copy rest",
+    ),
+    "edits-stay": Mutation(
+        PartPublisher._plan,
+        "self._publisher.replaceable(row.path, head, own_name=row.name)",
+        "fingerprint_of(os.lstat(target))",
+        "a file of the user was overwritten",
+        "add rest change_file update rest",
+    ),
+    "one-bad-file": Mutation(
+        GroupRun._download,
+        "error.kind is FailureKind.NODE and",
+        "",
+        "a bad file has kept others away",
+        "spoil add rest",
+    ),
+    "proof-of-each-file": Mutation(
+        CopyWork._proven_files,
+        "if theirs.fault:",
+        "if False:",
+        "the last copy was deleted",
+        "add rest move arrival kill rest delete_kept_file wait",
+        seed=36,
+    ),
+    "all-pages-dropped": Mutation(
+        CopyWork.drop,
+        "await self._files.pages(task.id)",
+        "(await self._files.pages(task.id))[:1]",
+        "a temporary copy is left",
+        "add rest move rest",
+    ),
+    "all-pages-deleted": Mutation(
+        StoredFiles.delete,
+        "await self.pages(manifest_id)",
+        "(await self.pages(manifest_id))[:1]",
+        "a file of a deleted group is left",
+        "add rest",
+    ),
+}

@@ -1,0 +1,179 @@
+"""The user's requests about groups, and changes to their source. The faults are those of the other rounds."""
+
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from random import Random
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import CopyState, TaskState
+from ariacluster.protocol.groups import GroupCreate, SyncRequest
+from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from tests.file_simulation.cluster import Cluster, Node, answered
+from tests.file_simulation.disks import BLOCK_BYTES, Folder
+from tests.file_simulation.origin import INDEX, MODEL, SIZES, link_of
+from tests.file_simulation.steps import FAULTS, WAITS, Steps
+
+from .disks import GroupDisks
+
+REQUESTS = {"add": 2, "sync": 3, "update": 3, "exclude": 0.5, "edit": 1, "copy": 2, "move": 3, "verify": 1}
+REQUESTS |= {"pause": 1, "resume": 2, "retry": 2, "cancel": 1, "remove": 1, "read": 1}
+CHANGES = {"commit": 2, "spoil": 1, "change_file": 1.5, "delete_file": 2, "create_file": 0.5, "unmount": 1}
+
+MAX_GROUPS = 2
+
+
+class GroupSteps(Steps):
+    """A round has one source, so that its requests meet."""
+
+    weights = REQUESTS | CHANGES | FAULTS | WAITS
+    _disks: GroupDisks
+
+    def __init__(self, cluster: Cluster, rng: Random, note: Callable[[str], None], fail: Callable[[str], None]) -> None:
+        super().__init__(cluster, rng, note, fail)
+        self._origin = cluster.origin
+        self._source = rng.choice((MODEL, INDEX))
+        self._pattern_rate = rng.choice((0, 0, 0.5))
+
+    # -- requests -------------------------------------------------------------------------------------------------
+
+    def add(self) -> None:
+        if len(groups := list(self._cluster.truth.tasks.values())) >= MAX_GROUPS and self._rng.random() < 0.5:
+            self.remove(groups[0])
+        target, pin = self._target(), self._rng.choice((None, None, None, "a", "b"))
+        include = self._rng.choice((["q*"], ["doc/*", "q4"])) if self._rng.random() < self._pattern_rate else []
+        defaults = TaskCreate(deliver_to=target, node=pin, copies=self._copies(), force=True)
+        request = GroupCreate(
+            url=link_of(self._source), include=include, defaults=defaults, replace=self._rng.random() < 0.5
+        )
+
+        async def add(node: Node) -> None:
+            result = await node.groups.add(request, by_owner=True)
+            machine = self._cluster.machines.get(target or pin or node.me.name)
+            member = node.replica.state.members.get(machine.id) if machine else None
+            if machine and member and member.drain_until is None:
+                self._disks.targets[result.task.id].add(machine.folder)
+
+        self._ask(f"adds {self._source}{include} to {target}, node={pin} copies={defaults.copies}", add)
+
+    def sync(self) -> None:
+        self._sync(SyncRequest(replace=self._rng.random() < 0.5, force=True))
+
+    def update(self) -> None:
+        self.commit()
+        self._sync(SyncRequest(replace=True, force=True))
+
+    def exclude(self) -> None:
+        self._sync(SyncRequest(exclude=sorted(self._origin.bad) or ["q4"], force=True))
+
+    def edit(self) -> None:
+        group = self._task()
+        patch = self._rng.choice((TaskPatch(deliver_to=self._target()), TaskPatch(copies=self._copies())))
+        if patch.deliver_to != TaskPatch().deliver_to:
+            self._disks.released[group.id].update(self._disks.folders)
+        self._ask(f"edits {group.id}: {patch}", lambda node: node.task_actions.edit(group.id, patch))
+
+    def move(self) -> None:
+        group, members = self._task(), self._cluster.truth.members.values()
+        target = self._destination(group)
+        source = self._rng.choice([one for one in members if group.copy_in(one.folder) and one != target])
+        self._disks.released[group.id].add(self._cluster.machines[source.name].folder)
+        what = f"moves {group.id} from {source.name} to {target.name}"
+        self._ask(what, lambda node: node.task_actions.move(group.id, target, source))
+
+    def pause(self) -> None:
+        self._act("pause", self._task())
+
+    def resume(self) -> None:
+        self._act("resume", self._task())
+
+    def cancel(self) -> None:
+        self._disks.released[(group := self._task()).id].update(self._disks.folders)
+        self._act("cancel", group)
+
+    def read(self) -> None:
+        group = self._task()
+        number = self._rng.randint(1, len(SIZES))
+
+        async def read(node: Node) -> None:
+            content = await node.task_files.open(node.task_actions.find(group.id), number)
+            with closing(content.file):
+                data = b"".join([block async for block in content.read(0, content.length)])
+            if not any(self._origin.commit_of(f"{self._source}/{path}", data) for path in SIZES):
+                self._fail(f"wrong bytes were served: file {number} of {group.id}")
+
+        self._ask(f"reads file {number} of {group.id}", read)
+
+    # -- changes to the source and the disks ------------------------------------------------------------------------
+
+    def commit(self) -> None:
+        paths = self._rng.sample(list(SIZES), 3)
+        gone = [paths.pop()] if self._rng.random() < 0.2 else []
+        self._origin.change(paths, gone)
+        self._note(f"commit {self._origin.commit} writes {paths} and deletes {gone}")
+
+    def spoil(self) -> None:
+        """Break a file of the source, or repair the one that is broken."""
+        self._origin.set_bad(set() if self._origin.bad else {self._rng.choice(list(self._origin.versions))})
+        self._note(f"the bad files are {self._origin.bad}")
+
+    def change_file(self) -> None:
+        folder, path = self._file()
+        modified = (folder.root / path).stat().st_mtime_ns
+        file = self._disks.take(folder, path)
+        # A small file has its digest from the start, so even an edit that restores its time must be noticed.
+        keeps_time = len(file.content) <= BLOCK_BYTES and self._rng.random() < 0.5
+        self._note(f"the user edits {folder.name}/{path} of {file.task}, keeps_time={keeps_time}")
+        self._write(folder, path, b"#" + file.content[1:], modified if keeps_time else time.time_ns())
+
+    def delete_kept_file(self) -> None:
+        """Delete a file in a folder that the table counts on. This step is only for scripts."""
+        stored = {copy.folder for copy in self._task().copies if copy.state is CopyState.STORED and not copy.surplus}
+        member = self._rng.choice([one for one in self._cluster.truth.members.values() if one.folder in stored])
+        folder = self._cluster.machines[member.name].folder
+        path = self._rng.choice(list(folder.files) if folder.away is None else [])
+        self._note(f"the user deletes {folder.name}/{path} of {self._disks.take(folder, path).task}")
+        (folder.root / path).unlink()
+
+    def create_file(self) -> None:
+        folder = self._rng.choice([folder for folder in self._disks.folders if folder.away is None])
+        paths = [f"{self._source}/{path}" for path in SIZES]
+        path = self._rng.choice([path for path in paths if path not in folder.files])
+        self._note(f"the user creates {folder.name}/{path}")
+        self._disks.touched_at[folder, path] = time.time()
+        (folder.root / path).parent.mkdir(parents=True, exist_ok=True)
+        self._write(folder, path, b"mine", time.time_ns())
+
+    # -- the end of a round -----------------------------------------------------------------------------------------
+
+    def clear_the_way(self) -> None:
+        """Repair the source, and delete the user's files and those of removed groups."""
+        self._note("the user clears the way")
+        self._origin.set_bad(set())
+        for folder in self._disks.folders:
+            for path, file in list(folder.files.items()):
+                if not file.task or file.task in self._disks.removed or file.may_stay:
+                    self._delete(folder, path)
+
+    async def finish_all(self) -> None:
+        """Ask for all files of each group, as a user would who wants to get it completed."""
+        for group in list(self._cluster.truth.tasks.values()):
+            node = self._node()
+            self._note(f"the user finishes {group.id}")
+            with suppress(AriaClusterError):
+                await answered(node, node.groups.sync(group.id, SyncRequest(replace=True, force=True)))
+            if group.state is TaskState.PAUSED:
+                await answered(node, node.task_actions.run_action("resume", group.id))
+
+    async def delete_all(self) -> None:
+        for group_id in list(self._cluster.truth.tasks):
+            await answered(node := self._node(), node.task_actions.remove(group_id, data=True))
+
+    def _delete(self, folder: Folder, path: str) -> None:
+        self._disks.touched_at[folder, path] = time.time()
+        del folder.files[path]
+        (folder.root / path).unlink()
+
+    def _sync(self, request: SyncRequest) -> None:
+        group = self._task()
+        self._ask(f"syncs {group.id}: {request}", lambda node: node.groups.sync(group.id, request))

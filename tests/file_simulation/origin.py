@@ -1,0 +1,117 @@
+"""A server with folders whose files change, for the simulations of files and of homes."""
+
+import hashlib
+import random
+import sys
+from collections.abc import Sequence
+from functools import partial
+
+import pytest
+
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import Task
+from ariacluster_node.gateway.errors import GatewayError, status_error
+from ariacluster_node.storage.interface import RowsRequest
+from ariacluster_node.tasks.listings import Listings
+from ariacluster_node.worker import group_origin
+from tests.support.fakes.lister import FakeLister, FakeListing
+
+MODEL, INDEX = "model", "index"
+"""The links of a model name a commit and stay valid. Those of an index lead to the latest version, whatever was listed."""
+
+SIZES = {"config": 20, "q4": 150, "empty": 0, "doc/1": 30, "doc/2": 64, "q8": 200, "q2": 70, "doc/0": 25}
+"""In bytes by path. The last ones appear later."""
+
+FIRST_FILES, MAX_SMALL_BYTES, PAGE_ENTRIES = 5, 64, 3
+
+_LIMITS = {"PAGE_ENTRIES": PAGE_ENTRIES, "PART_FILES": 2, "MAX_BATCH_FILES": 2, "ROWS_PER_LINE": 2, "SYNC_THREADS": 1}
+
+
+def link_of(name: str) -> str:
+    return f"http://origin/{name}/"
+
+
+class Origin:
+    """Has two folders with the same paths, and remembers what it has served and what the nodes have made of it."""
+
+    def __init__(self) -> None:
+        self.lister = FakeLister()
+        self.small_files: dict[str, bytes | GatewayError] = {}
+        self.commit = 0
+        self.versions: dict[str, int] = {}
+        """By path, the commit that has changed each file last."""
+        self.bad: set[str] = set()
+        """The paths that are listed, but not served."""
+        self._links: dict[str, tuple[str, bytes]] = {}
+        self._commits: dict[tuple[str, bytes], int] = {}
+        self._pages: dict[str, Sequence[Entry]] = {}
+        self.change(list(SIZES)[:FIRST_FILES])
+
+    def simulate(self, patch: pytest.MonkeyPatch, rng: random.Random) -> None:
+        """Make pages and parts so small that a few files fill several, and record the pages."""
+        store_page = Listings.store_page
+
+        async def record(listings: Listings, entries: Sequence[Entry]) -> str:
+            digest = await store_page(listings, entries)
+            self._pages[digest] = list(entries)
+            return digest
+
+        patch.setattr(Listings, "store_page", record)
+        patch.setattr(group_origin, "random", rng)
+        for name, module in list(sys.modules.items()):
+            if name.startswith(("ariacluster_node.", "ariacluster.domain.listing")):
+                for limit in _LIMITS.keys() & vars(module).keys():
+                    patch.setattr(module, limit, _LIMITS[limit])
+                if name.startswith(("ariacluster_node.files", "ariacluster_node.worker")):
+                    # A page is the default of this field.
+                    patch.setattr(module, "RowsRequest", partial(RowsRequest, count=PAGE_ENTRIES), raising=False)
+
+    def change(self, paths: Sequence[str], gone: Sequence[str] = ()) -> None:
+        """Make a commit that writes these files, and deletes those that are `gone`."""
+        self.commit += 1
+        self.versions = {path: at for path, at in self.versions.items() if path not in gone}
+        self.versions |= dict.fromkeys(paths, self.commit)
+        self._links = {url: file for url, file in self._links.items() if not url.startswith(link_of(INDEX))}
+        for name in (MODEL, INDEX):
+            entries = [self._publish(name, path) for path in sorted(self.versions)]
+            revision = f"{self.commit:040}" if name == MODEL else ""
+            self.lister.listings[link_of(name)] = FakeListing("http", name, entries, revision)
+        self.set_bad(self.bad)
+
+    def set_bad(self, paths: set[str]) -> None:
+        self.bad = paths
+        self.small_files.clear()
+        for url in self._links:
+            if isinstance(answer := self.answer(url), GatewayError) or len(answer) <= MAX_SMALL_BYTES:
+                self.small_files[url] = answer
+
+    def answer(self, url: str) -> bytes | GatewayError:
+        if url not in self._links or self._links[url][0] in self.bad:
+            return status_error(404, "origin", 0)
+        return self._links[url][1]
+
+    def commit_of(self, path: str, content: bytes | None) -> int:
+        """Return the latest commit that has written these bytes to a path like `model/config`; 0 if none has."""
+        return self._commits.get((path, content), 0) if content is not None else 0
+
+    def entries(self, group: Task) -> dict[str, Entry]:
+        """Return the files that a group must have, by their paths in a download folder."""
+        assert group.listing is not None
+        entries = (entry for digest in group.listing.pages for entry in self._pages[digest])
+        return {f"{group.spec.path}/{entry.path}": entry for entry in entries if not entry.is_dropped}
+
+    def is_right(self, path: str, entry: Entry, content: bytes | None) -> bool:
+        """Return whether the bytes are those of the entry. An index may have got newer ones since it was listed."""
+        if entry.checksum:
+            return content == self._links[entry.url][1]
+        return self.commit_of(path, content) >= int(entry.version)
+
+    def _publish(self, name: str, path: str) -> Entry:
+        version, size = self.versions[path], SIZES[path]
+        content = "".join(f"{version}{name[0]}{path}{at}." for at in range(size)).encode()[:size]
+        self._commits[f"{name}/{path}", content] = version
+        url = f"{link_of(name)}{self.commit}/{path}" if name == MODEL else f"{link_of(name)}{path}"
+        self._links[url] = path, content
+        if name == MODEL:
+            return Entry(path=path, url=url, size=size, checksum=f"sha-256={hashlib.sha256(content).hexdigest()}")
+        return Entry(path=path, url=url, size=size, version=str(version))

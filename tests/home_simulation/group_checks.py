@@ -1,0 +1,103 @@
+"""The promises about groups, checked against the disks."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from tests.file_simulation.origin import MODEL, SIZES
+
+from .machine import Machine
+
+if TYPE_CHECKING:
+    from .rounds import Round
+
+
+class Wish(NamedTuple):
+    """A confirmed request for a group. `versions`: those of the source when it was made."""
+
+    group: str
+    versions: dict[str, int]
+    target: Machine | None
+
+
+class GroupChecks:
+    """All groups of a round have one source and one path. Nobody deletes their files, and each sync replaces changed ones."""
+
+    def __init__(self, home: "Round") -> None:
+        self._home, self._origin = home, home.origin
+        self.wishes: list[Wish] = []
+        self._seen: dict[Machine, set[str]] = defaultdict(set)
+
+    def every_second(self) -> None:
+        for machine in {wish.target for wish in self.wishes if wish.target and not self._may(wish.group, "remove")}:
+            files = self._files(machine)
+            if lost := self._seen[machine] - files.keys():
+                self._home.fail(f"a keeper has lost files: {sorted(lost)} on {machine.name}")
+            if wrong := [path for path, content in files.items() if not self._origin.commit_of(path, content)]:
+                self._home.fail(f"wrong bytes were published: {wrong} on {machine.name}")
+            self._seen[machine] = set(files)
+
+    def when_completed(self, group: Task) -> Iterator[str]:
+        """Check the keepers at the moment of the commit. Another group may have brought them newer files."""
+        folders = folders_of(self._home.checks.truth.members)
+        keepers = [folders[keeper] for keeper in keeping_folders(group, folders)]
+        lacking = [one for one in keepers if self._lacks(group, self._home.machines[one.members[0].name])]
+        if len(lacking) == len(keepers):
+            yield f"{group.id} is completed before its files have arrived"
+        elif any(keeper.takes_files for keeper in lacking):
+            yield f"{group.id} is completed, but a keeper that is awake lacks files"
+
+    def when_healed(self) -> Iterator[str]:
+        """Yield the promises that don't hold yet."""
+        truth = self._home.checks.truth
+        for group_id, versions, target in self.wishes:
+            if (group := truth.tasks.get(group_id)) is None:
+                if not self._may(group_id, "remove"):
+                    yield f"an accepted group is lost: {group_id}"
+            elif group.state is TaskState.COMPLETED:
+                yield from self._incomplete(group, versions, target)
+            elif group.state is TaskState.PAUSED and self._may(group_id, "pause"):
+                continue
+            elif not (self._home.long_downloads or self._meets_other_version(group)):
+                yield f"a group is stuck as {group.state}: {group_id}, {group.reason}"
+
+    def _incomplete(self, group: Task, versions: dict[str, int], target: Machine | None) -> Iterator[str]:
+        folders = folders_of(self._home.checks.truth.members)
+        keepers = {self._home.machines[folders[one].members[0].name] for one in keeping_folders(group, folders)}
+        for machine in self._home.machines.values():
+            files = self._files(machine)
+            if machine in keepers or machine is target:
+                if lacking := self._lacks(group, machine):
+                    yield f"a keeper lacks files: {lacking} of {group.id} on {machine.name}"
+                paths = {f"{MODEL}/{path}": version for path, version in versions.items()}
+                if old := [path for path in paths if self._origin.commit_of(path, files.get(path)) < paths[path]]:
+                    yield f"a sync is lost: {old} of {group.id} on {machine.name}"
+            elif files and self._is_alone(group):
+                yield f"a temporary copy is left: {group.id} on {machine.name}"
+
+    def _lacks(self, group: Task, machine: Machine) -> list[str]:
+        files, entries = self._files(machine), self._origin.entries(group)
+        if not self._is_alone(group):
+            return sorted(entries.keys() - files.keys())
+        return [path for path, entry in entries.items() if not self._origin.is_right(path, entry, files.get(path))]
+
+    def _is_alone(self, group: Task) -> bool:
+        return self._home.group_ids == {group.id}
+
+    def _meets_other_version(self, group: Task) -> bool:
+        """Return whether a file of another group is in the way. A group replaces only its own files."""
+        return not self._is_alone(group) and OTHER_CONTENT in group.reason
+
+    def _may(self, group_id: str, action: str) -> bool:
+        return any(asked == action for asked, _ in self._home.checks.requests[group_id])
+
+    def _files(self, machine: Machine) -> dict[str, bytes]:
+        files = {}
+        for path in (f"{MODEL}/{name}" for name in SIZES):
+            with suppress(FileNotFoundError), open(f"{machine.folder}/downloads/{path}", "rb") as file:
+                files[path] = file.read()
+        return files

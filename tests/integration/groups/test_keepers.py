@@ -1,0 +1,134 @@
+"""Add a model again from another machine. No machine ever loses a file by that."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from tests.support import nodes, processes
+from tests.support.folders import files_in
+from tests.support.nodes import Cluster, Node
+from tests.support.servers.hub import Hub, hub
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+Q4, Q8 = {"Q4.gguf": b"4" * 4000}, {"Q8.gguf": b"8" * 8000}
+CONFIG = {"config.json": b"{}"}
+MODEL = CONFIG | Q4 | Q8
+HERE = {"deliver_to": "here"}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    async with nodes.cluster(tmp_path_factory.mktemp("keepers"), 2) as made:
+        yield made
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def model(tmp_path: Path) -> AsyncIterator[Hub]:
+    async with hub(f"org/{tmp_path.name}", MODEL) as served:
+        yield served
+
+
+def request_for(model: Hub, **fields: Any) -> dict[str, Any]:
+    return {"url": f"hf://{model.repository}", "hub": model.site.url, **fields}
+
+
+async def completed(node: Node, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Send the request, and return its result once the group has completed."""
+    _, result = await node.post(path, body)
+    assert "task" in result, result
+    [group] = await Cluster([node]).finished([result["task"]["id"]], timeout=40)
+    assert group["status"] == "completed", group
+    return dict(result, task=group)
+
+
+async def add(node: Node, model: Hub, **fields: Any) -> dict[str, Any]:
+    return await completed(node, "/groups", request_for(model, **fields))
+
+
+def stored(node: Node, model: Hub) -> dict[str, bytes]:
+    return files_in(node.downloads / model.repository.removeprefix("org/"))
+
+
+def keepers(result: dict[str, Any]) -> list[str]:
+    return sorted(keeper["name"] for keeper in result["task"]["group"]["keepers"])
+
+
+async def test_new_target_with_the_same_selection_gets_the_model_over_the_lan(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    first = await add(nas, model)
+    again = await add(laptop, model, defaults=HERE)
+    assert (again["task"]["id"], again["new_keepers"]) == (first["task"]["id"], [laptop.name])
+    assert keepers(again) == [nas.name, laptop.name]
+    assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL]
+    assert model.resolved == sorted(MODEL)
+
+
+async def test_new_target_with_another_selection_gets_a_download_of_its_own(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    first = await add(nas, model, include=["*Q8*", "*.json"])
+    second = await add(laptop, model, include=["*Q4*", "*.json"], defaults=HERE)
+    assert (second["created"], keepers(second)) == (True, [laptop.name])
+    assert [stored(nas, model), stored(laptop, model)] == [CONFIG | Q8, CONFIG | Q4]
+    assert model.resolved == sorted(MODEL), "the file that both have comes over the LAN"
+    for node, result in ((nas, first), (laptop, second)):
+        _, preview = await node.post("/groups/preview", request_for(model, include=["*.json"]))
+        assert preview["group"] == result["task"]["id"]
+
+
+async def test_new_patterns_extend_the_selection_on_all_keepers(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    await add(nas, model, exclude=["*.gguf"], defaults={"deliver_to": "all"})
+    _, preview = await laptop.post("/groups/preview", request_for(model, include=["Q4.gguf"]))
+    assert (preview["keepers"], preview["changes"]["new"]["paths"]) == ([nas.name, laptop.name], ["Q4.gguf"])
+    again = await add(laptop, model, include=["Q4.gguf"])
+    assert (again["created"], again["new_keepers"]) == (False, [])
+    assert [stored(nas, model), stored(laptop, model)] == [CONFIG | Q4, CONFIG | Q4]
+
+
+async def test_sync_reaches_a_copy(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    group = (await add(nas, model))["task"]["id"]
+    assert (await nas.post(f"/tasks/{group}/copy", {"node": laptop.name}))[0] == 200
+
+    async def is_copied() -> bool:
+        return stored(laptop, model) == MODEL
+
+    await processes.until(is_copied, "the laptop has the model")
+    model.commit(later := {path: data + b" " for path, data in MODEL.items()} | {"shard": b"new"})
+    await completed(nas, f"/groups/{group}/sync", {"replace": True})
+    assert [stored(nas, model), stored(laptop, model)] == [later, later]
+
+
+async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster, hub("org/other", MODEL) as other:
+        nas, laptop = cluster.nodes
+        shared = (await add(nas, model, defaults={"copies": 2}))["task"]["id"]
+        only_on_nas = (await add(nas, other, name="later"))["task"]["id"]
+
+        async def has_two_keepers() -> bool:
+            [group] = await cluster.tasks([shared], by=laptop)
+            return len(group["group"]["keepers"]) == 2 and stored(laptop, model) == MODEL
+
+        await processes.until(has_two_keepers, "the laptop has the second copy")
+        await Cluster([laptop]).finished([only_on_nas])
+        await nas.kill()
+
+        alone = await add(laptop, other)
+        assert (alone["created"], keepers(alone), stored(laptop, other)) == (True, [laptop.name], MODEL)
+        assert alone["task"]["id"] != only_on_nas
+
+        assert (await laptop.post("/cluster/recover", {"confirm": (await laptop.get("/cluster"))[1]["id"]}))[0] == 200
+        await Cluster([laptop]).leader()
+        later_copy = await add(laptop, other, name="later")
+        assert (later_copy["task"]["id"], later_copy["new_keepers"]) == (only_on_nas, [laptop.name])
+        assert files_in(laptop.downloads / "later") == MODEL
+
+        status, body = await laptop.call("DELETE", f"/nodes/{nas.name}?force=true")
+        assert status == 200, body
+        model.commit(later := MODEL | {"shard": b"new"})
+        again = await add(laptop, model)
+        assert (again["task"]["id"], keepers(again), stored(laptop, model)) == (shared, [laptop.name], later)

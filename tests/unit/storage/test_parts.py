@@ -1,0 +1,236 @@
+"""The files of a group, which are published in parts, and the rows of its manifest."""
+
+import functools
+import json
+import os
+from collections.abc import Callable, Mapping
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ariacluster.domain.errors import Conflict, NotFound
+from ariacluster.domain.name_conflicts import OTHER_CONTENT, Naming
+from ariacluster_node.storage.interface import BatchRequest, ManifestFile, NewFile, RowsRequest
+from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.parts import as_removed, digest_of_small
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.stored_files import Proof
+
+from .steps import NODE, OTHER, A, B, Nodes, below, edit, faults, power_cuts, write
+from .test_manifests import NEW, forget, journals, work_until_compacted
+
+Files = Mapping[int, tuple[str, bytes]]
+
+FIRST: Files = {1: ("a", b"one"), 2: ("sub/b", b"two")}
+SECOND: Files = {1: ("a", b"ONE"), 2: ("sub/b", b"longer")}
+
+
+async def publish(folders: LocalDownloadStorage, files: Files, group: str = A, changed_at: int = 0) -> dict[int, str]:
+    """Publish a part in the folder `set` of a keeper, and return the codes of its errors."""
+    head = Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0))
+    part = {
+        number: NewFile(ManifestFile(name=f"set/{name}", size=len(data), modified=0, changed_at=changed_at), data)
+        for number, (name, data) in files.items()
+    }
+    errors = await folders.files.publish_part(head, part)
+    return {number: error.message.partition(" ")[0].partition("{")[0] for number, error in errors.items()}
+
+
+def on_disk(files: Files) -> dict[str, bytes]:
+    return {f"set/{name}": data for name, data in files.values()}
+
+
+async def sizes(folders: LocalDownloadStorage) -> dict[int, int]:
+    return {number: file.size for number, file in (await folders.files.look(A)).files.items()}
+
+
+async def test_journal_line_has_only_the_changed_rows(folders: LocalDownloadStorage) -> None:
+    await publish(folders, FIRST)
+    [journal] = journals(folders.root)
+    before = journal.stat().st_size
+    await publish(folders, {20_001: ("c", b"")})
+    assert {tuple(json.loads(line)["numbers"]) for line in journal.read_bytes()[before:].split()} == {(20_001,)}
+    assert await sizes(folders) == {1: 3, 2: 3, 20_001: 0}
+    assert len(await folders.files.pages(A)) == 3
+    assert await folders.files.delete(A) == [] and below(folders.root) == {}
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_nodes_of_a_folder_add_to_one_manifest(nodes: Nodes, root: Path, is_compacted: bool) -> None:
+    one, two = nodes.start(root), nodes.start(root, OTHER)
+    assert await publish(one, FIRST) == await publish(two, {2: SECOND[2], 3: ("c", b"3")}) == {}
+    if is_compacted:
+        await work_until_compacted(one := nodes.start(root))
+    assert await publish(two, {1: ("a", b"last")}) == {}
+    for reader in (one, two, nodes.start(root, NEW)):
+        assert (await sizes(reader), await faults(reader, A)) == ({1: 4, 2: 6, 3: 1}, {})
+
+
+async def test_compaction_keeps_the_rows_and_errors_of_a_group(nodes: Nodes, root: Path) -> None:
+    write(root, {"set/taken": b"mine"})
+    await publish(folders := nodes.start(root), {**FIRST, 5_000: ("taken", b"3")})
+    before = await folders.files.look(A)
+    await work_until_compacted(folders := nodes.start(root))
+    for reader in (folders, nodes.start(root, NEW)):
+        assert (await reader.files.look(A)).files == before.files
+
+
+@pytest.mark.parametrize("writer", [NODE, OTHER])
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_forgotten_rows_do_not_return_with_a_new_copy(
+    nodes: Nodes, root: Path, writer: str, is_compacted: bool
+) -> None:
+    await publish(nodes.start(root, writer), FIRST)
+    reader = nodes.start(root, OTHER)
+    assert await sizes(reader) == {1: 3, 2: 3}
+    await (folders := nodes.start(root)).files.delete(A)
+    await forget(folders, A)
+    await publish(folders, {2: SECOND[2]})
+    if is_compacted:
+        await work_until_compacted(folders := nodes.start(root))
+    for node in (folders, reader, nodes.start(root, NEW)):
+        assert await sizes(node) == {2: 6}
+
+
+@pytest.mark.parametrize("old", [{}, FIRST], ids=["new", "replaced"])
+async def test_crash_leaves_each_file_intact_or_to_be_fetched_again(nodes: Nodes, tmp_path: Path, old: Files) -> None:
+    for cut in power_cuts(tmp_path):
+        await publish(folders := nodes.start(cut.root), old)
+        with cut.armed():
+            await publish(folders, SECOND, changed_at=1)
+        folders = nodes.start(cut.root)
+        files, found, _ = await folders.files.check(A)
+        assert all(isinstance(fault, NotFound) for fault in found.values()), "it looks like an edit of the user"
+        done = {number for number, file in files.items() if file.changed_at == 1 and number not in found}
+        assert await publish(folders, {n: file for n, file in SECOND.items() if n not in done}, changed_at=1) == {}
+        assert (below(cut.root), await faults(folders, A)) == (on_disk(SECOND), {})
+        assert await folders.files.delete(A) == [] and below(cut.root) == {}
+
+
+@pytest.mark.parametrize(
+    "proof", [None, Proof({digest_of_small(data) for _, data in (*FIRST.values(), *SECOND.values())}, inf)]
+)
+async def test_deletion_after_a_crash_leaves_no_old_version(nodes: Nodes, tmp_path: Path, proof: Proof | None) -> None:
+    for cut in power_cuts(tmp_path):
+        await publish(folders := nodes.start(cut.root), FIRST)
+        with cut.armed():
+            await publish(folders, SECOND, changed_at=1)
+        await (folders := nodes.start(cut.root)).files.check(A)
+        assert await folders.files.delete(A, proof) == [] and below(cut.root) == {}
+
+
+async def test_file_that_returns_to_its_group_replaces_its_old_version(folders: LocalDownloadStorage) -> None:
+    await publish(folders, FIRST)
+    await folders.files.change_rows(Manifest(id=A, task=A), [1], as_removed)
+    assert await sizes(folders) == {2: 3}
+    assert await publish(folders, SECOND, changed_at=1) == {}
+    assert below(folders.root) == on_disk(SECOND)
+
+
+@pytest.mark.parametrize("new", [b"two", b"TWO"])
+@pytest.mark.parametrize("order", [(2, 3), (3, 2)])
+async def test_file_that_gets_another_number_stays_with_its_group(
+    folders: LocalDownloadStorage, new: bytes, order: tuple[int, ...]
+) -> None:
+    await publish(folders, FIRST)
+    merged = {1: FIRST[1], 2: ("c", b"3"), 3: ("sub/b", new)}
+    for number in order:
+        assert await publish(folders, {number: merged[number]}, changed_at=1) == {}
+    assert (below(folders.root), await faults(folders, A)) == (on_disk(merged), {})
+    assert await folders.files.delete(A) == [] and below(folders.root) == {}
+
+
+async def test_taken_name_costs_one_file_and_is_noted_in_its_row(folders: LocalDownloadStorage) -> None:
+    write(folders.root, {"set/a": b"mine"})
+    assert await publish(folders, FIRST) == {1: OTHER_CONTENT}
+    row = (await folders.files.rows(RowsRequest(task=A))).rows[1]
+    assert row.file.error.startswith(OTHER_CONTENT) and not row.file.path
+    assert below(folders.root) == on_disk(FIRST) | {"set/a": b"mine"}
+
+
+async def test_identical_file_of_the_user_is_accepted_but_never_deleted(folders: LocalDownloadStorage) -> None:
+    write(folders.root, {"set/a": b"one"})
+    assert (await publish(folders, FIRST), await faults(folders, A)) == ({}, {})
+    await folders.files.delete(A)
+    assert below(folders.root) == {"set/a": b"one"}
+
+
+async def test_two_attempts_in_one_folder_accept_each_other(nodes: Nodes, root: Path) -> None:
+    assert await publish(nodes.start(root), FIRST) == await publish(other := nodes.start(root, OTHER), FIRST) == {}
+    assert await other.files.delete(A) == [] and below(root) == {}
+
+
+@pytest.mark.parametrize(("first", "last"), [(A, B), (B, A)])
+async def test_file_of_two_groups_stays_if_one_goes(folders: LocalDownloadStorage, first: str, last: str) -> None:
+    assert await publish(folders, FIRST, A) == await publish(folders, FIRST, B) == {}
+    await folders.files.delete(first)
+    await forget(folders, first)
+    assert (below(folders.root), await faults(folders, last)) == (on_disk(FIRST), {})
+
+
+async def test_new_version_does_not_replace_an_edited_file(folders: LocalDownloadStorage) -> None:
+    await publish(folders, FIRST)
+    edit(folders.root / "set/a", b"x")
+    edit(folders.root / "set/sub/b")
+    assert await publish(folders, SECOND, changed_at=1) == {1: OTHER_CONTENT}
+    assert below(folders.root) == on_disk(SECOND) | {"set/a": b"xne"}
+    assert await faults(folders, A) == {1: Conflict}
+
+
+async def test_batch_has_only_intact_files(folders: LocalDownloadStorage, tmp_path: Path) -> None:
+    await publish(folders, {**FIRST, 3: ("link", b"3")})
+    edit(folders.root / "set/a", b"x")
+    (folders.root / "set/link").rename(tmp_path / "secret")
+    (folders.root / "set/link").symlink_to(tmp_path / "secret")
+    assert await folders.files.small_files(BatchRequest(A, [1, 2, 3, 4])) == {2: b"two"}
+
+
+async def test_only_intact_files_of_the_right_folder_are_proof(folders: LocalDownloadStorage) -> None:
+    await publish(folders, {**FIRST, 3: ("good", b"3")})
+    edit(folders.root / "set/a", b"x")
+    (folders.root / "set/sub/b").unlink()
+    proof = await folders.files.rows(RowsRequest(task=A, proof_in=folders.files.folder))
+    assert [number for number, row in proof.rows.items() if not row.fault] == [3]
+    with pytest.raises(NotFound):
+        await folders.files.rows(RowsRequest(task=A, proof_in="another folder"))
+
+
+async def test_drop_spares_files_that_are_unproven_or_borrowed_by_another_group(folders: LocalDownloadStorage) -> None:
+    await publish(folders, {**FIRST, 3: ("unproven", b"3")})
+    await publish(folders, {1: FIRST[1]}, B)
+    await folders.files.delete(A, Proof({digest_of_small(b"one"), digest_of_small(b"two")}, inf))
+    assert (below(folders.root), await faults(folders, B)) == ({"set/a": b"one", "set/unproven": b"3"}, {})
+
+
+@pytest.fixture
+def ignoring_case(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the disk ignore the case of the names that the test and the node's probe use."""
+
+    def folded(value: Any) -> Any:
+        if not isinstance(value, str | Path):
+            return value
+        return os.fspath(value).replace("README", "readme").replace(".ARIACLUSTER", ".ariacluster")
+
+    def call(real: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        return real(*map(folded, arguments), **options)
+
+    for name in ("stat", "lstat", "open", "link", "rename", "replace", "unlink", "getxattr"):
+        monkeypatch.setattr(os, name, functools.partial(call, getattr(os, name)))
+
+
+@pytest.mark.usefixtures("ignoring_case")
+@pytest.mark.parametrize("is_one_part", [False, True])
+@pytest.mark.parametrize(("data", "errors"), [(b"two", {2: OTHER_CONTENT}), (b"one", {})])
+async def test_names_that_differ_in_case_do_not_replace_each_other(
+    folders: LocalDownloadStorage, is_one_part: bool, data: bytes, errors: dict[int, str]
+) -> None:
+    first, second = {1: ("readme", b"one")}, {2: ("README", data)}
+    if not is_one_part:
+        await publish(folders, first)
+    assert await publish(folders, first | second if is_one_part else second) == errors
+    assert (await faults(folders, A)).keys() == errors.keys()
+    assert below(folders.root) == {"set/readme": b"one"}
+    await folders.files.delete(A)
+    assert below(folders.root) == {}

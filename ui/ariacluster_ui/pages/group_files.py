@@ -1,0 +1,69 @@
+"""The files on the page of a group: one page of them, by state and name."""
+
+from typing import Any
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.protocol.resources import TaskFileResource, TaskResource
+from ariacluster_ui.i18n import translate
+from ariacluster_ui.layout import Layout
+from ariacluster_ui.presenters.groups import FileView, group_file_row
+from ariacluster_ui.presenters.tasks import PAGE_SIZE
+
+
+class GroupFiles:
+    """Keep the page of files that one tab shows up to date, with at most one request per refresh on average."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self._view: FileView | None = None
+        self._version: object = None
+        self._request_count = 0
+        """Requests that no refresh has made up for yet. Finding a few files in a large group takes many."""
+        self._is_reading = False
+
+    async def show(self, task: TaskResource, view: dict[str, Any]) -> None:
+        """Switch to the view that the user has chosen."""
+        self._view, self._request_count = FileView.parse(view), 0
+        await self._send(task, self._view)
+
+    async def refresh(self, task: TaskResource) -> None:
+        """Send the page again if its files may have changed."""
+        if self._view is None or self._is_reading:
+            return
+        self._request_count = max(0, self._request_count - 1)
+        if _version_of(task, self._view) != self._version and not self._request_count:
+            await self._send(task, self._view)
+
+    async def _send(self, task: TaskResource, view: FileView) -> None:
+        self._version, self._is_reading = _version_of(task, view), True
+        message: dict[str, Any] = {"type": "group_files", "number": view.number}
+        try:
+            files = await self._find(task, view)
+        except AriaClusterError as error:
+            self._version = None
+            message["error"] = translate(error.message)
+        else:
+            message["rows"] = [group_file_row(task, file) for file in files[:PAGE_SIZE]]
+            message |= {"has_more": len(files) > PAGE_SIZE, "page_size": PAGE_SIZE}
+        finally:
+            self._is_reading = False
+        self._layout.send(message)
+
+    async def _find(self, task: TaskResource, view: FileView) -> list[TaskFileResource]:
+        """Return the files of the page and, if there is a next page, at least one more."""
+        files: list[TaskFileResource] = []
+        after: int | None = view.after
+        limit = None if view.words else PAGE_SIZE + 1  # the node can't search by name
+        while after is not None and len(files) <= PAGE_SIZE and view is self._view:
+            self._request_count += 1
+            page = await self._layout.store.client.files(task.id, after=after, limit=limit, status=view.status)
+            files += [file for file in page.files if all(word in file.name.lower() for word in view.words)]
+            after = page.next_after
+        return files
+
+
+def _version_of(task: TaskResource, view: FileView) -> object:
+    """Return a value that changes with the files in the view."""
+    if task.group and view.status == "failed":
+        return task.status, task.attempt, task.group.files_by_status.get("failed")
+    return task.status, task.updated_at, task.completed_bytes, task.group, task.locations, task.damaged
