@@ -51,6 +51,8 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """That of its largest file; one of `FILE_TYPES`."""
     listed_at: int = 0
     """When it was made, in ms since the epoch. Each new listing of a group has a later time."""
+    replaced_at: int = 0
+    """The `listed_at` of the latest sync that has asked for another version of a file."""
     has_secrets: bool = False
     """Its entries contain logins, tokens or secret headers, which a new proxy could read."""
 

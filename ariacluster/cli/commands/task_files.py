@@ -7,6 +7,7 @@ import re
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Container, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Annotated, BinaryIO
@@ -91,16 +92,23 @@ async def get(
                     f"The task has too many files to list. Save them as an archive: /tasks/{page.id}/archive"
                 )
             skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
-            skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
-            skipped_count += len(skipped)
             if path == "-":
                 await _write_to_stdout(client, page, skipped)
-                continue
-            # Choose a name for skipped files, too, so that the others keep theirs in the next run.
-            targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
-            wanted = [pair for pair in zip(page.files, targets, strict=True) if pair[0].index not in skipped]
-            saved += await _save_all(client, output, found.id, wanted)
-            if output.format != "json":
+            else:
+                # Choose a name for skipped files, too, so that the others keep theirs in the next run.
+                targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
+                pairs = list(zip(page.files, targets, strict=True))
+                saved += await _save_all(
+                    client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped]
+                )
+                for file, target in pairs:
+                    if file.index in skipped and file.status == "missing":  # Another keeper may still have it.
+                        with suppress(NotFound, Conflict):
+                            saved += await _save_all(client, output, found.id, [(file, target)])
+                            del skipped[file.index]
+            skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
+            skipped_count += len(skipped)
+            if output.format != "json" and path != "-":
                 _print_saved(output, saved)
                 saved.clear()
     if output.format == "json" and path != "-":

@@ -486,13 +486,16 @@ class CopyWork:
             for file in (await self._proven_listing(task, folder)).files:
                 proven[file.digests].add(file.fingerprint)
             return proven
+        copy = task.copy_in(self._files.folder)
         by_name = {row.name: row for row in own.values()}
         async for theirs in self._proven_rows(task, folder, own):
             if (row := by_name.get(theirs.file.name)) is None:
                 continue
             if theirs.fault:
                 raise Conflict(theirs.fault)
-            is_replaced = _supersedes(theirs.file, row)
+            # The file that a keeper has had first is never replaced unasked, so a move leaves it if the other has changed.
+            is_original = copy is not None and copy.delivered and row.precedes(theirs.file)
+            is_replaced = _supersedes(theirs.file, row) and not is_original
             proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
         return proven
 

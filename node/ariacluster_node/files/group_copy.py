@@ -11,7 +11,7 @@ from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext, with_version
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
-from ariacluster_node.storage.parts import as_removed
+from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.storage.stored_files import Findings
 from ariacluster_node.storage.transfer import FOLLOW_S
 from ariacluster_node.system.status_report import Progress
@@ -141,6 +141,10 @@ class GroupCopy:
                     relabeled[number] = labeled
         await self._files.change_rows(
             self.transfer.head, relabeled, lambda number, row: with_version(row or relabeled[number], theirs[number])
+        )
+        unnoted = [number for number, error in errors.items() if own.files[number].error != error.message]
+        await self._files.change_rows(
+            self.transfer.head, unnoted, lambda number, row: with_error(row, theirs[number], errors[number].message)
         )
         return errors | await self.transfer.fetch(senders, offers)
 

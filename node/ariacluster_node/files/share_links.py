@@ -3,8 +3,8 @@
 A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
 So every node can check it, only its expiry is stored, and locking ends all links. The signature includes the
 task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
-leads to files that were downloaded again. A group keeps its manifest, so its links end when a sync or a retry has
-brought new files.
+leads to files that were downloaded again. A group keeps its manifest, so a link to one of its files ends when a sync
+replaces any, and one to all of them when a sync or a retry has brought new files.
 """
 
 import hmac
@@ -48,7 +48,7 @@ class ShareLinks:
         expires_at = self._clock.now() // 1000 + seconds
         await self._replica.change(RecordShare(task.id, expires_at * 1000))
         content = _CONTENT.pack(bytes.fromhex(task.id), file, expires_at)
-        signature = self._sign(content, task, _versions(task)[0])
+        signature = self._sign(content, task, _version_of(task, file))
         return urlsafe_b64encode(content + signature).decode().rstrip("="), expires_at * 1000
 
     def resolve(self, token: str) -> SharedFiles:
@@ -62,7 +62,7 @@ class ShareLinks:
         task = self._replica.state.tasks.get(task_id.hex())
         if task is None:
             raise _invalid()
-        if not any(hmac.compare_digest(signature, self._sign(content, task, version)) for version in _versions(task)):
+        if not hmac.compare_digest(signature, self._sign(content, task, _version_of(task, file))):
             raise _invalid()
         if expires_at * 1000 <= self._clock.now():
             raise _invalid()
@@ -90,13 +90,13 @@ def _check_finished(task: Task, file: int) -> int:
     return 1 if task.result.file_count == 1 and not task.listing else file
 
 
-def _versions(task: Task) -> list[str]:
-    """Return the names for the task's current files. New links are signed with the first."""
-    if not task.listing:
-        return [task.result.manifest if task.result else "none"]
-    # A link to a file of an unfinished group outlasts its completion, and ends with the next listing.
-    unfinished = f"listed at {task.listing.listed_at}"
-    return [f"{task.result.manifest} {task.result.attempt}", unfinished] if task.result else [unfinished]
+def _version_of(task: Task, file: int) -> str:
+    """Return a name for the current version of a file (0: of all files)."""
+    if task.listing and file:
+        return f"replaced at {task.listing.replaced_at}"
+    if task.result is None:
+        return "none"
+    return f"{task.result.manifest} {task.result.attempt}" if task.listing else task.result.manifest
 
 
 def _invalid() -> NotFound:

@@ -51,6 +51,7 @@ class DownloadedFiles:
         """Yield all entries of a group, also the dropped ones. Raises `Unavailable` if its listing can't be read."""
         if group is None or group.listing is None:
             return
+        await self.task_files.refresh(group)  # Only reading a file can tell whether an edit has changed it.
         folders = folders_of(self.replica.state.members)
         keepers = keeping_folders(group, folders)
         copies = [copy for copy in group.copies if copy.folder in folders]

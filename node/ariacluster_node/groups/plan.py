@@ -48,6 +48,7 @@ class Draft:
         self.listed_at = max(now, old.listed_at + 1)
         self.files = Tally()
         """The entries that are not dropped."""
+        self._replaced_at = old.replaced_at
         self._has_secrets = False
         self._largest = (0, "")
         """Size and path."""
@@ -58,7 +59,7 @@ class Draft:
         self._changed_pages: dict[int, int] = {}
         """Their bytes in the file, by index."""
 
-    def append(self, entry: Entry, *, is_changed: bool) -> None:
+    def append(self, entry: Entry, *, is_changed: bool, is_new: bool = False) -> None:
         """Add the entry with the next number, beginning with 1. Raises `ListingFailed`."""
         if self._entry_count == MAX_ENTRIES:
             raise ListingFailed("listing.too_many", most=MAX_ENTRIES)
@@ -67,6 +68,8 @@ class Draft:
         self._page.append(entry)
         self._entry_count += 1
         self._is_page_changed |= is_changed
+        if entry.changed_at == self.listed_at and not is_new:
+            self._replaced_at = self.listed_at
         self._has_secrets = self._has_secrets or has_secrets(entry)
         if not entry.is_dropped:
             self.files.add(entry)
@@ -75,7 +78,9 @@ class Draft:
     def append_new(self, entry: Entry) -> None:
         """Add a file that the group has never had. A node without a leader may have added another version of it, and the
         two must not look alike when the listings meet."""
-        self.append(replace(entry, changed_at=self.listed_at) if self.old.pages else entry, is_changed=True)
+        self.append(
+            replace(entry, changed_at=self.listed_at) if self.old.pages else entry, is_changed=True, is_new=True
+        )
 
     def _end_page(self) -> None:
         if self._is_page_changed:
@@ -100,6 +105,7 @@ class Draft:
             unsized_count=self.files.unsized_count,
             file_type=type_of(self._largest[1]),
             listed_at=self.listed_at,
+            replaced_at=self._replaced_at,
             has_secrets=self._has_secrets,
         )
 

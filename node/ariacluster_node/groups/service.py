@@ -13,7 +13,7 @@ from ariacluster.credential_detection import added_secrets, has_same_route, is_e
 from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
 from ariacluster.domain.listing import StoredListing
-from ariacluster.domain.task import GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
@@ -287,11 +287,15 @@ class Groups:
         return keeping_folders(plan.known, self._folders) if plan.known else []
 
     def _new_keepers(self, plan: Plan) -> list[str]:
-        old = self._old_keepers(plan)
-        return [folder for folder in named_folders(plan.target, self._folders) if folder not in old]
+        """Return the targets that don't keep the group, or may not stay keepers: `copies` may choose another folder before
+        one has all files, and a move takes the files away."""
+        copies = plan.known.copies if plan.known else ()
+        unsure = {copy.folder for copy in copies if copy.job is CopyJob.RULE and not copy.arrived_at}
+        lasting = set(self._old_keepers(plan)) - unsure - {copy.replaces for copy in copies}
+        return [folder for folder in named_folders(plan.target, self._folders) if folder not in lasting]
 
     def _keepers(self, plan: Plan) -> list[str]:
-        return self._old_keepers(plan) + self._new_keepers(plan)
+        return list(dict.fromkeys(self._old_keepers(plan) + self._new_keepers(plan)))
 
     def _names(self, keepers: list[str]) -> list[str]:
         folders = self._folders

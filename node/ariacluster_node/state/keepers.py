@@ -60,7 +60,8 @@ def with_downloader(group: Task, folder: str) -> Task:
 
 def dismissed(copy: Copy) -> Copy:
     """Return the copy of a folder that is no longer a keeper. It is dropped once a keeper has proved to have its files."""
-    return replace(copy, job=CopyJob.NONE, replaces="", error="", surplus=True, arrived_at=0)
+    delivered = bool(copy.arrived_at)
+    return replace(copy, job=CopyJob.NONE, replaces="", error="", surplus=True, arrived_at=0, delivered=delivered)
 
 
 def reopened(group: Task, folders: Folders, at: int) -> Task:
@@ -68,10 +69,13 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
     keeping = keeping_folders(group, folders)
     copies = []
     for copy in group.copies:
-        partial = Copy(folder=copy.folder, state=CopyState.PARTIAL, surplus=True, changed_at=at)
+        partial = Copy(
+            folder=copy.folder, state=CopyState.PARTIAL, surplus=True, delivered=copy.delivered, changed_at=at
+        )
         if copy.folder in keeping or not copy.surplus:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
             partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
+            partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "")
         copies.append(partial)
     return replace(
         group,

@@ -5,6 +5,7 @@ otherwise from its server.
 """
 
 import asyncio
+import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -35,6 +36,9 @@ PART_FILES, PART_BYTES, PART_S = 1_000, 64_000_000, 1.0
 """A part is published when it reaches one of these limits. Its files share the fsyncs of the manifest and the folders."""
 
 
+MANIFEST_BYTES = 1_000_000
+"""Room for the rows of a part."""
+
 MAX_PASSES = 4
 """Passes over the listing, of which the last only looks. A program that takes files away must not cause endless downloads."""
 
@@ -46,7 +50,7 @@ MAX_RELATIVE_PAGES = 10
 
 _NO_FILE = ManifestFile(name="", size=0, modified=0)
 
-_TASK_CODES = (retry.FILE_CHANGED, retry.WHOLE_PAGE, retry.DISK_FULL)
+_TASK_CODES = (retry.FILE_CHANGED, retry.WHOLE_PAGE, retry.DISK_FULL, retry.IO_ERROR)
 """Error codes that have special consequences for a whole task."""
 
 
@@ -208,7 +212,9 @@ class GroupRun:
             elif fault is None:
                 found.add(row)
             elif isinstance(fault, Conflict):  # The user has edited it, so a download would not get its name.
-                self._give_up(number, entry, GatewayError(FILE_EXISTS, message(OTHER_CONTENT, path=row.path)))
+                self._give_up(
+                    number, entry, GatewayError(FILE_EXISTS, self._on_this_node(message(OTHER_CONTENT, path=row.path)))
+                )
             else:
                 lacking[number] = entry
         return lacking, {number for number, row in files.items() if row.error}
@@ -337,6 +343,9 @@ class GroupRun:
             reason = message("group.file_error", path=entry.path[-MAX_NAMED_CHARS:], error=error.message)
             self._server_problem = GatewayError(error.code, reason, kind=error.kind, retry_after=error.retry_after)
 
+    def _on_this_node(self, error: str) -> str:
+        return message("group.on_node", node=self._replica.state.name_of(self._replica.node_id), error=error)
+
     def _count_failure(self, path: str, error: GatewayError) -> None:
         self._failed_files += 1
         self._first_error = self._first_error or error
@@ -350,16 +359,37 @@ class GroupRun:
                 await self._wake_publisher.wait(PART_S)
             await self._publish_part()
 
+    async def _fitting(self, part: dict[int, NewFile]) -> dict[int, NewFile]:
+        """Return the files that the disk has room for.
+
+        The last one may reach into `min_free`, so that the node reports its disk as full, and the task waits for room.
+        """
+        if not part:
+            return part
+        incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
+        free, fitting = (await asyncio.to_thread(shutil.disk_usage, incoming)).free, {}
+        for number, file in part.items():
+            size = len(file.content) if isinstance(file.content, bytes) else 0
+            if not size or free >= max(self._replica.state.settings.min_free, size + MANIFEST_BYTES):
+                fitting[number] = file
+                free -= size
+        return fitting
+
     async def _publish_part(self) -> None:
         part, self._part, self._part_bytes = dict(sorted(self._part.items())), {}, 0
         noted, self._part_errors = self._part_errors, {}
         self._part_has_room.set()
         head = self._transfer.head
-        errors = await self._files.publish_part(head, part) if part else {}
+        fitting = await self._fitting(part)
+        errors = await self._files.publish_part(head, fitting) if fitting else {}
+        if len(fitting) < len(part):
+            raise GatewayError(retry.DISK_FULL, "failure.disk_full")
         for number, file in part.items():
             self.origin.unpublished_bytes -= file.row.size
             if error := errors.get(number):
-                self._count_failure(file.row.name.partition("/")[2], GatewayError(retry.IO_ERROR, error.message))
+                self._count_failure(
+                    file.row.name.partition("/")[2], GatewayError(retry.IO_ERROR, self._on_this_node(error.message))
+                )
             else:
                 self._published.add(file.row)
         await self._files.change_rows(head, noted, lambda number, row: with_error(row, *noted[number]))

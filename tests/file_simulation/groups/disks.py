@@ -1,5 +1,6 @@
 """The judge of every file of a group that a node publishes, replaces or deletes."""
 
+import re
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -45,7 +46,7 @@ class GroupDisks(Disks):
         (folder, path), group_id, content = place, TASK_ID.findall(source)[-1], target.read_bytes()
         self._note(f"publishes {folder.name}/{path} of {group_id}: {content[:8]!r}")
         self.on_event()
-        if not self.origin.commit_of(path, content):
+        if not self.origin.commit_of(path if folder in self.keepers(group_id) else _without_number(path), content):
             self._fail(f"wrong bytes were published: {folder.name}/{path} of {group_id}")
         if old := folder.files.get(path):
             is_of_other_keeper = old.task not in (group_id, *self.removed) and folder in self.keepers(old.task)
@@ -68,7 +69,7 @@ class GroupDisks(Disks):
             return
         elif folder in self.keepers(file.task):
             self._fail(f"a keeper has lost a file: {folder.name}/{name} of {file.task}")
-        elif not any(self._vouches_for(other, name) for other in self.folders if other is not folder):
+        elif not any(self._vouches_for(other, _without_number(name)) for other in self.folders if other is not folder):
             self._fail(f"the last copy was deleted: {folder.name}/{name} of {file.task}")
 
     def _vouches_for(self, folder: Folder, path: str) -> bool:
@@ -78,3 +79,8 @@ class GroupDisks(Disks):
         taken_at = self.touched_at.get((folder, path), 0)
         proofs = (at for where, _, at, _ in self._proofs if where is folder)
         return time.time() <= taken_at + CHECK_S and any(taken_at - CHECK_S <= at <= taken_at for at in proofs)
+
+
+def _without_number(path: str) -> str:
+    """A file gets a number if its name is taken in a folder that it only passes through."""
+    return re.sub(r"\.\d+$", "", path)

@@ -8,12 +8,23 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 import pytest_asyncio
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from tests.integration.files.steps import LARGE, PATIENCE_S, SHARED_NODES, ask, completed, delete, restart, task_when
+from tests.integration.files.steps import (
+    LARGE,
+    PATIENCE_S,
+    SHARED_NODES,
+    ask,
+    completed,
+    delete,
+    restart,
+    share,
+    task_when,
+)
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
@@ -266,3 +277,16 @@ async def test_group_completes_without_an_edited_file_that_you_exclude(cluster: 
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"exclude": ["001.bin"]})
     await completed(a, group)
     assert (files_in(source.on(a)), (source.on(b) / "001.bin").read_bytes()) == (source.files, b"edited")
+
+
+async def test_edit_on_one_keeper_does_not_keep_the_file_from_a_new_one(cluster: Cluster, source: Source) -> None:
+    a, b, _ = cluster.nodes
+    group = await completed(a, await source.add(a))
+    link = await share(a, group, file=1)
+    (source.on(a) / "001.bin").write_bytes(b"x")
+    source.files["new"] = b"new"
+    await source.add(b)
+    assert f"On {a.name}:" in (await failed(a, group))["reason"]
+    assert files_in(source.on(b)) == source.files
+    async with aiohttp.request("GET", f"http://{a.address}{link}") as response:
+        assert await response.read() == source.files["000.bin"]
