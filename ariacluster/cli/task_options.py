@@ -118,7 +118,7 @@ def states_of(values: Iterable[str]) -> list[str]:
 def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, search: str | None) -> TaskFilter:
     """Return the filter of these options. A blank one is an error: an unset shell variable must not select all tasks."""
     tags = [one for value in tag or [] for one in value.split(",")]
-    given = [("--node", node), ("--search", search), *(("--tag", one) for one in tags)]
+    given = [("--node", node), ("--search", search), *(("--tag", tag) for tag in tags)]
     for option, value in given:
         if value is not None and not value.strip():
             raise typer.BadParameter("It is empty. Give a value, or leave the option out.", param_hint=option)

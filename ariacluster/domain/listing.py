@@ -39,7 +39,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
 
 
 class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """What the replicated state knows about a listing. The totals leave out dropped entries."""
+    """A listing in the replicated state: the digests of its pages, and totals that leave out dropped entries."""
 
     pages: tuple[str, ...] = ()
     """The digests of the documents with its entries."""
@@ -48,7 +48,7 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     unsized_count: int = 0
     """Files whose size `total_bytes` lacks."""
     file_type: str = "other"
-    """That of its largest file; one of `FILE_TYPES`."""
+    """The type of its largest file; one of `FILE_TYPES`."""
     listed_at: int = 0
     """When it was made, in ms since the epoch. Each new listing of a group has a later time."""
     replaced_at: int = 0

@@ -132,7 +132,7 @@ class Verification(Watch):
         self._findings: dict[tuple[str, str], str] = {}
         """By task and node id."""
         self._names: dict[tuple[str, int], str] = {}
-        """Of the lost files of groups, by task id and number."""
+        """The paths of the lost files of groups, by task id and number."""
         self.tasks = dict(self._before)
         for task in before:
             self._note_findings(task)

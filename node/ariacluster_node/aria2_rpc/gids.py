@@ -29,7 +29,7 @@ def find_download(state: ClusterState, gid: str) -> Task | None:
         raise RpcError(f"Invalid GID {gid}")
     wanted = gid.lower()
     if len(wanted) < 16:
-        found = [one for one in state.tasks if one.startswith(wanted) and not state.tasks[one].hidden]
+        found = [known for known in state.tasks if known.startswith(wanted) and not state.tasks[known].hidden]
         found = found or [one for one in map(paired_gid, state.followed) if one.startswith(wanted)]
         if len(found) > 1:
             raise RpcError(f"GID {gid} is not unique")

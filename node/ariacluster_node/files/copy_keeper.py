@@ -535,7 +535,7 @@ class CopyKeeper:
                 if manifests and await self._files.is_staged(task_id):
                     continue  # the worker notices it again when it is done
                 if with_data:
-                    checked = [await self._files.survey(one.id, Depth.SURE, max_bytes=max_bytes) for one in manifests]
+                    checked = [await self._files.survey(head.id, Depth.SURE, max_bytes=max_bytes) for head in manifests]
                     if any(findings.unsure for findings in checked):
                         self._slow_removals.put_nowait(task_id)
                         continue

@@ -45,7 +45,8 @@ class CopyResources:
             return "", {}
         if task.is_dry_run:
             return "file_error.dry_run", {}
-        locations, damaged = self._locations(task, HAS_FILES), self._locations(task, [CopyState.DAMAGED])
+        locations = self._locations(task, HAS_FILES)
+        damaged = self._locations(task, [CopyState.DAMAGED])
         unavailable = _unavailable(locations, damaged) if task.result else ""
         transfers = self._transfers(task, unavailable)
         fields: dict[str, Any] = {
@@ -108,10 +109,12 @@ class CopyResources:
     def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
         """Return the jobs, and those that the leader is about to add, deliveries first."""
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
-        with suppress(Exception):  # the leader reports a fault in one task's plan; it must not end a list of all tasks
-            for one in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
-                if isinstance(one, WantCopy):
-                    jobs.setdefault(one.folder, Copy(folder=one.folder, job=one.job))
+        if task.id in self._state.watched:
+            # The leader reports a fault in one task's plan. It must not end a list of all tasks.
+            with suppress(Exception):
+                for command in copy_placement.plan(task, self._folders, self._free):
+                    if isinstance(command, WantCopy):
+                        jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
         transfers = [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
         if task.listing and task.result is None:

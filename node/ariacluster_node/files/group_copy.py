@@ -77,10 +77,7 @@ class GroupCopy:
         failed = {number: row.file for number, row in rows.items() if row.file.error and not row.file.path}
         files, faults, _ = await self._files.look(self._group.id, failed)
         for number, file in files.items():
-            if number not in faults and (file.name, file.changed_at) == (
-                failed[number].name,
-                failed[number].changed_at,
-            ):
+            if number not in faults and file.has_entry_of(failed[number]):
                 raise HasOriginal(file)
 
     async def match_result(self) -> bool:

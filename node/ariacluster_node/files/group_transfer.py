@@ -63,7 +63,7 @@ class Senders(NamedTuple):
 
 @dataclass(frozen=True)
 class TransferContext:
-    """What all transfers of a node share."""
+    """The services and limits that all transfers of a node share."""
 
     replica: Replica
     files: StoredFiles
@@ -149,10 +149,13 @@ class GroupTransfer:
             raise Unavailable(SOURCE_ERROR, error=error.message) from None
         return row.digests
 
-    async def fetch(self, senders: Senders, offers: Mapping[int, Offer]) -> dict[int, AriaClusterError]:
+    async def fetch(
+        self, senders: Senders, offers: Mapping[int, Offer], on_published: Callable[[set[int]], object] = id
+    ) -> dict[int, AriaClusterError]:
         """Fetch and publish files by their numbers here. Return the errors of single files.
 
-        Raises `Unavailable` if this disk fails or no sender answers.
+        Raises `Unavailable` if this disk fails or no sender answers. `on_published` has got the numbers of the files that
+        have arrived until then.
         """
         errors: dict[int, AriaClusterError] = {}
         left = dict(offers)
@@ -161,7 +164,7 @@ class GroupTransfer:
         if unlimited and not self._context.bandwidth.throttle.is_active:
             for batch in _batches(offers):
                 arrived = await self._fetch_batch(senders._replace(members=unlimited), batch)
-                errors |= await self._publish(arrived)
+                errors |= await self._publish(arrived, on_published)
                 for number in arrived:
                     del left[number]
         # Small files that a batch has lacked come this way, too, because it tries all senders and explains its errors.
@@ -170,7 +173,7 @@ class GroupTransfer:
             file = await self._fetch_file(senders, offer)
             silent_files = silent_files + 1 if isinstance(file, Unavailable) else 0
             if isinstance(file, NewFile):
-                errors |= await self._publish({number: file})
+                errors |= await self._publish({number: file}, on_published)
                 continue
             errors[number] = Unavailable(SOURCE_ERROR, error=file.message)
             if silent_files == MAX_SILENT_FILES:
@@ -179,7 +182,8 @@ class GroupTransfer:
 
     async def _fetch_batch(self, senders: Senders, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
         """Return those of the files that have arrived intact."""
-        context, request = self._context, BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
+        context = self._context
+        request = BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
         incoming = await context.files.incoming_folder(self.head.task, self._group.spec.path)
         needed = sum(offer.row.size for offer in offers.values())
         await IncomingFiles(incoming, context.replica.state.settings.min_free).check_room(needed)
@@ -238,24 +242,26 @@ class GroupTransfer:
         context, listing = self._context, Listing(files=(file,), is_complete=is_complete)
         check_lengths(listing)
         if number not in self.begun or self.begun[number].incoming != incoming:
-            source, into = (
-                _FileSource(context.peers, senders),
-                IncomingFiles(incoming, context.replica.state.settings.min_free),
-            )
+            source = _FileSource(context.peers, senders)
+            into = IncomingFiles(incoming, context.replica.state.settings.min_free)
             transfer = Transfer(source, into, throttles=[context.bandwidth.throttle], slots=context.slots)
             self.begun[number] = _Begun(transfer, source, incoming)
         self.begun[number].source.known = replace(listing, first=number)
         return self.begun[number]
 
-    async def _publish(self, files: Mapping[int, NewFile]) -> Mapping[int, AriaClusterError]:
+    async def _publish(
+        self, files: Mapping[int, NewFile], on_published: Callable[[set[int]], object]
+    ) -> Mapping[int, AriaClusterError]:
         if not files:
             return {}
         if self._check_wanted:
             await self._check_wanted()
         own = {number: NewFile(self._own_row(file.row), file.content) for number, file in files.items()}
         errors = await self._context.files.publish_part(self.head, own)
-        self.published_files += len(files) - len(errors)
-        self.published_bytes += sum(file.row.size for number, file in files.items() if number not in errors)
+        published = files.keys() - errors.keys()
+        self.published_files += len(published)
+        self.published_bytes += sum(files[number].row.size for number in published)
+        on_published(published)
         return errors
 
     def _own_row(self, row: ManifestFile) -> ManifestFile:

@@ -25,7 +25,7 @@ class SmallFile(NamedTuple):
 
 
 class ClientRequest(NamedTuple):
-    """What all files of one `SmallFileClient` share."""
+    """The task, the limit and the counter that all files of one `SmallFileClient` share."""
 
     task_id: str
     spec: TaskSpec

@@ -9,9 +9,11 @@ import contextlib
 import os
 import socket
 import ssl
+import time
 from asyncio import sslproto
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -339,11 +341,17 @@ class _Protocol(ResponseHandler):
 
 
 def _can_send_from(source: tuple[Any, ...]) -> bool:
-    """Return whether this machine still has the address of a socket. Listing its interfaces takes ten times as long."""
+    """Return whether this machine had the address of a socket within the last second."""
     host, _port, *scope = source
+    return _can_bind((host, 0, *scope), int(time.monotonic()))
+
+
+@lru_cache(maxsize=16)
+def _can_bind(address: tuple[Any, ...], _second: int) -> bool:
+    """Try an address at most once per second, because a folder reuses a connection for each of its files."""
     try:
-        with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
-            probe.bind((host, 0, *scope))
+        with socket.socket(_family(address[0]), socket.SOCK_DGRAM) as probe:
+            probe.bind(address)
     except OSError:
         return False
     return True

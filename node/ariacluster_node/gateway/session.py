@@ -249,7 +249,7 @@ class Response:
 
 
 class _Server(NamedTuple):
-    """What all requests of a session to one server share."""
+    """The address and the headers that all requests of a session to one server share."""
 
     origin: str
     target: Url

@@ -47,7 +47,7 @@ from ariacluster_node.system.clock import Clock
 log = structlog.get_logger()
 
 FIRST_CONNECTIONS, MAX_CONNECTIONS = 8, 32
-"""Of this node to one server. A relay stays at the first number."""
+"""Connections of this node to one server, at first and at most. A relay stays at the first number."""
 
 WINDOW_S, WINDOW_ROUNDS = 0.1, 4
 """A speed is measured for at least this long, and over this many files per connection."""
@@ -255,7 +255,7 @@ class _Client:
         self._used = 0
         self._known_relays: dict[str, _Uplink] = {}
         self._relays: list[_Uplink] = []
-        """Those that may relay, as of `_relays_at`."""
+        """The nodes that may relay, as of `_relays_at`."""
         self._relays_at = -math.inf
         self._longest_s: float | None = None
         """The longest time that a file has taken without a relay. None until one has arrived."""

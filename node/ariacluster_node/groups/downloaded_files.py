@@ -34,9 +34,9 @@ class KnownFile(NamedTuple):
     needs_retry: bool
     """It has failed, or a keeper lacks it and is not about to get it."""
     size: int | None
-    """In bytes; that of the download if there is one."""
+    """In bytes: the size of the download if there is one, else the listed size."""
     validator: str = ""
-    """That of the download."""
+    """The ETag or Last-Modified of the download."""
     is_taken_away: bool = False
     """It was downloaded, and a user has deleted or moved it everywhere. A request for other files must not bring it back."""
 
@@ -104,11 +104,11 @@ def _known_file(
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in settled)
         return KnownFile(entry, True, True, is_lacking, stored.file.size, stored.file.validator)
     # A row for an older version only waits to be replaced.
-    is_lost = any(row.file.error or row.has(entry) for row in found)
-    is_missing = [row.fault.startswith("file_error.missing") for row in found if row.has(entry)]
+    is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
+    is_missing = [row.fault.startswith("file_error.missing") for row in found if row.file.is_for(entry)]
     is_taken_away = bool(is_missing) and all(is_missing) and not (is_hidden or entry.is_dropped)
     return KnownFile(entry, False, is_hidden, is_lost or group.state in FINAL, entry.size, is_taken_away=is_taken_away)
 
 
 def _has_file(row: FileRow | None, entry: Entry) -> bool:
-    return row is not None and row.has(entry) and not row.fault
+    return row is not None and row.file.is_for(entry) and not row.fault

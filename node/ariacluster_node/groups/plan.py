@@ -144,7 +144,7 @@ class Plan:
     selected: Tally = field(default_factory=Tally)
     """The files that the request itself asks for."""
     tree: Tree | None = None
-    """Of the `selected` files; only a preview needs it."""
+    """The `selected` files by folder; only a preview needs them."""
     excluded_count: int = 0
     has_gaps: bool = False
     """A keeper lacks a file that it will only get if the group runs again."""

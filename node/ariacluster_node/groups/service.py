@@ -357,7 +357,8 @@ class Groups:
 
 def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     """Return the fields that a repeated request sets. The secrets of a list are only for its own links."""
-    names, unset = (*_EDITED_FIELDS, *(("headers", "options") if request.url else ())), TaskCreate()
+    names = (*_EDITED_FIELDS, "headers", "options") if request.url else _EDITED_FIELDS
+    unset = TaskCreate()
     fields = {name: value for name in names if (value := getattr(request.defaults, name)) != getattr(unset, name)}
     if requested.options and not request.url:
         fields["options"] = requested.options

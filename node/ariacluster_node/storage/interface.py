@@ -104,7 +104,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     is_doubted: bool = False
     is_borrowed: bool = False
     changed_at: int = 0
-    """In a group: that of the `Entry` for which it was downloaded."""
+    """In a group: the `Entry.changed_at` for which it was downloaded."""
     attempt: int = 0
     """In a group: the attempt that has downloaded it."""
     validator: str = ""
@@ -120,11 +120,23 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     def is_hashed(self) -> bool:
         return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
 
+    @property
+    def entry_path(self) -> str:
+        """In a group: its path in the listing, which is its name without the group's folder."""
+        return self.name.partition("/")[2]
+
+    def is_for(self, entry: Entry) -> bool:
+        """Return whether it was published here in the version that the entry asks for. It may have been damaged since."""
+        return bool(self.path) and self.entry_path == entry.path and self.changed_at == entry.changed_at
+
+    def has_entry_of(self, other: "ManifestFile") -> bool:
+        """Return whether both rows of a group are for the same version of the same entry."""
+        return (self.name, self.changed_at) == (other.name, other.changed_at)
+
     def precedes(self, other: "ManifestFile") -> bool:
         """Return whether this is an earlier download for the same entry of a group. If its bytes differ, the server has changed
         the file in between. Nobody has asked to replace it, so a keeper's earlier download is the one that counts."""
-        is_same_entry = (self.name, self.changed_at) == (other.name, other.changed_at)
-        return bool(self.path and other.path) and is_same_entry and self.attempt < other.attempt
+        return bool(self.path and other.path) and self.has_entry_of(other) and self.attempt < other.attempt
 
 
 class NewFile(NamedTuple):
@@ -142,11 +154,6 @@ class FileRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     file: ManifestFile
     fault: str = ""
     """Why the file is not intact; empty if it is."""
-
-    def has(self, entry: Entry) -> bool:
-        """Return whether this version of the file was published here. It may have a `fault` by now."""
-        is_same_name = self.file.name.partition("/")[2] == entry.path
-        return bool(self.file.path) and is_same_name and self.file.changed_at == entry.changed_at
 
 
 class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -45,10 +45,10 @@ MAX_RETIRED_BYTES = 8 << 20
 """A node keeps this much of the latest ones: about 20,000 small downloads, or the digests of 800 GB."""
 
 MAX_RETIRED_FILES = 20_000
-"""Of one manifest. More would not be kept."""
+"""A retired manifest keeps this many files, because more would not fit into `MAX_RETIRED_BYTES`."""
 
 ROWS_PER_LINE = 1_000
-"""Of a group, when the journal is rewritten."""
+"""A rewritten journal has this many rows of a group in one line."""
 
 _ROWS_PER_STATEMENT = 1_000
 """SQLite allows 32,766 values in a statement."""
@@ -107,8 +107,13 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     @property
     def has_parts(self) -> bool:
-        """Whether it is a group's. That has the id of its task, and may have gaps in its numbers."""
+        """True for the manifest of a group, which has the id of its task, and may have gaps in its numbers."""
         return self.id == self.task
+
+    @property
+    def is_kept(self) -> bool:
+        """For a group: True in a keeper, whose files must have their exact names; False where they only pass through."""
+        return not self.naming.renames
 
     @property
     def numbered_files(self) -> Iterator[tuple[int, ManifestFile]]:

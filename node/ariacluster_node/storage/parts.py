@@ -128,9 +128,8 @@ class PartPublisher:
             staged[number] = _Staged(
                 source, replace(row, modified=os.lstat(source).st_mtime_ns, path=path, claim=claim)
             )
-        list(
-            SYNC_POOL.map(_sync_all, [written[start::SYNC_THREADS] for start in range(min(SYNC_THREADS, len(written)))])
-        )
+        shares = [written[start::SYNC_THREADS] for start in range(min(SYNC_THREADS, len(written)))]
+        list(SYNC_POOL.map(_sync_all, shares))
         return staged
 
     def _plan(self, head: Manifest, file: _Staged, old: ManifestFile | None) -> ManifestFile:
@@ -147,14 +146,14 @@ class PartPublisher:
             if owner is None or not is_unchanged(status, owner.file.size, owner.file.modified):
                 return replace(found, is_borrowed=True)
             # A keeper inherits the files of a removed task. A folder that the files only pass through must not take them along.
-            if not (owner.head.task or owner.file.is_borrowed or head.naming.renames):
+            if head.is_kept and not (owner.head.task or owner.file.is_borrowed):
                 return replace(row, replaces=found.fingerprint)
             return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
         if old and old.replaces and old.replaces == fingerprint_of(os.lstat(target)):
             return replace(row, replaces=old.replaces)  # A crash has interrupted its replacement.
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
             return replace(row, replaces=replaces)
-        if not head.naming.renames or row.is_displaced:
+        if head.is_kept or row.is_displaced:
             raise Unavailable(OTHER_CONTENT, path=row.path)
         # The file only passes through this folder, so any name will do.
         path = old.path if old and old.is_displaced else self._publisher.free_path(row.path, set(), head.naming)

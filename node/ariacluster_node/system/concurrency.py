@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from typing import Any, TypeVar
 
 T = TypeVar("T")
-U = TypeVar("U")
 
 TURN_S = 0.002
 """Seconds of a long loop before the event loop continues with other work."""
@@ -110,13 +109,6 @@ async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
 async def run_all(*coroutines: Coroutine[Any, Any, Any]) -> None:
     """Run the coroutines until all have returned. The first error cancels the others and is raised."""
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_EXCEPTION)
-
-
-async def run_both(first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]) -> tuple[T, U]:
-    """Like `run_all`, and return the results."""
-    one, other = asyncio.create_task(first), asyncio.create_task(second)
-    await _wait([one, other], asyncio.FIRST_EXCEPTION)
-    return one.result(), other.result()
 
 
 async def race(*coroutines: Coroutine[Any, Any, None]) -> None:

@@ -118,4 +118,4 @@ class JoinResponse(msgspec.Struct, frozen=True):
     proof: bytes = b""
     left_at_version: int | None = None
     command_version: int = 1
-    """That of the member."""
+    """The `Member.command_version` of the node that answers."""

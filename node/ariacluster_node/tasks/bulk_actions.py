@@ -73,7 +73,9 @@ class BulkActions:
         found = await self._task_query.matching(selector)
         groups = self._replica.state.groups.keys() & found if request.action in DESTRUCTIVE_ACTIONS else set()
         deletes = request.action == "delete"
-        spared = {one for one in groups if selector.fits_in_part(self._replica.state.tasks[one], deletes_files=deletes)}
+        spared = {
+            group for group in groups if selector.fits_in_part(self._replica.state.tasks[group], deletes_files=deletes)
+        }
         found, refused_count = [one for one in found if one not in spared], len(spared)
         refused = [
             BatchItem(id=one, problem=problem_of(Conflict("group.partial_match", id=one)))

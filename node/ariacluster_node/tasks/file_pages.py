@@ -160,11 +160,11 @@ def _group_file(
     row = rows.get(number) if rows else None
     if running:
         status, length, available = "downloading", running.length or length, running.completed
-    elif row and row.has(entry) and not row.fault:
+    elif row and row.file.is_for(entry) and not row.fault:
         status, path, length, available = "completed", row.file.path, row.file.size, row.file.size
     elif row and row.file.error:
         status, error = "failed", row.file.error
-    elif row and row.has(entry):
+    elif row and row.file.is_for(entry):
         status, path, length, error = "missing", row.file.path, row.file.size, row.fault
     elif group.result:
         status = "completed" if rows is None else "missing"

@@ -329,7 +329,7 @@ class TaskQuery:
             return cached.seqs
         version = self._task_index.version
         if sort == "created" and selector.states:
-            seqs = sorted(chain.from_iterable(_seqs_of(self._replica.state, one) for one in selector.states))
+            seqs = sorted(chain.from_iterable(_seqs_of(self._replica.state, state) for state in selector.states))
         else:
             seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
         if sort.startswith("-"):

@@ -104,7 +104,7 @@ def _download_progress(task: Task, group: GroupResource, progress: Progress | No
 def _delivery_progress(group: Task, transfers: list[TransferResource]) -> dict[str, Any]:
     """Return the average progress of the receiving nodes. Blocked ones count only if there are no others."""
     shown = [one for one in transfers if not one.reason] or transfers
-    done = sum(one.completed_bytes for one in shown) // len(shown) if shown else size_of(group)
+    done = sum(copy.completed_bytes for copy in shown) // len(shown) if shown else size_of(group)
     return {
         "progress": min(ALMOST_DONE, round(100 * done / max(1, size_of(group)), 2)),
         "completed_bytes": done,

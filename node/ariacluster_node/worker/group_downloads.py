@@ -74,16 +74,15 @@ class GroupDownloads:
                 self._runs[job.gid] = GroupRun(self._transfers, self._listings, origin, job.group)
                 self._notify()
         others = [job for job in jobs if not job.group]
-        errors = dict(
-            zip((job.gid for job in others), await self._aria2.add_all(others) if others else (), strict=True)
-        )
-        return [errors.get(job.gid) for job in jobs]
+        errors = iter(await self._aria2.add_all(others) if others else [])
+        return [None if job.group else next(errors) for job in jobs]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        others = [gid for gid in gids if gid not in self._runs]
+        groups = self._runs.keys() & gids
+        others = [gid for gid in gids if gid not in groups]
         await self._stop(gids)
-        errors = dict(zip(others, await self._aria2.remove_all(others) if others else (), strict=True))
-        return [errors.get(gid) for gid in gids]
+        errors = iter(await self._aria2.remove_all(others) if others else [])
+        return [None if gid in groups else next(errors) for gid in gids]
 
     async def _stop(self, gids: Sequence[str]) -> None:
         stopped = [self._started[gid] for gid in gids if gid in self._started]

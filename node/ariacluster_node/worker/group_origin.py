@@ -60,6 +60,9 @@ _FILE_NUMBERS = itertools.count()
 
 _SPEED_LIMIT = "max-download-limit"
 
+_LOST = Download(gid="", status="error", error_code=retry.UNKNOWN_ERROR, error_message="failure.aria2_stopped")
+"""Stands in for a download that a restarted aria2 no longer has. This error makes the file resume."""
+
 
 class Held(Exception):
     """A file was not requested, because `error` concerns its whole server."""
@@ -79,7 +82,7 @@ class Downloaded(NamedTuple):
 
 @dataclass(frozen=True)
 class OriginContext:
-    """What the groups of a node share."""
+    """The services that all groups of a node share."""
 
     aria2: Downloader
     small_files: SmallFileClients
@@ -87,6 +90,14 @@ class OriginContext:
     settings: Callable[[], ClusterSettings]
     on_change: Callable[[], None]
     """Called when a group needs a poll."""
+
+
+class _Scopes(NamedTuple):
+    """The keys under which a file can be held."""
+
+    server: str
+    folder: str
+    """A login may be wrong for only one folder of a server."""
 
 
 @dataclass
@@ -148,10 +159,8 @@ class GroupOrigin:
             if detail is None or not detail.files:
                 continue
             running = detail.files[0]
-            path, name = (
-                f"{_folder_of(file.number, file.entry)}/{running.path}",
-                f"{self._group.spec.out}/{file.entry.path}",
-            )
+            path = f"{_folder_of(file.number, file.entry)}/{running.path}"
+            name = f"{self._group.spec.out}/{file.entry.path}"
             available = next_gap(pieces_of(detail), detail.piece_length, running)
             files.append(replace(running, path=path, name=name, number=file.number, available=available))
             servers += detail.servers
@@ -168,16 +177,16 @@ class GroupOrigin:
         """
         tries: Task | None = None
         origin = origin_of(entry.url)
-        # A login may be wrong for only one folder of a server.
-        scopes = origin, f"{origin}/{posixpath.dirname(entry.path)}"
+        scopes = _Scopes(origin, f"{origin}/{posixpath.dirname(entry.path)}")
         while True:
             try:
-                file = await self._fetch_small(entry, scopes, has_room) or await self._fetch_large(
-                    number, entry, scopes, tries
-                )
+                file = await self._fetch_small(entry, scopes, has_room)
+                if file is None:
+                    file = await self._fetch_large(number, entry, scopes, tries)
             except GatewayError as error:
                 if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_FAILED:
-                    self._count_refusal(scopes[error.code == retry.LOGIN_FAILED], error, is_news=not has_failed)
+                    scope = scopes.folder if error.code == retry.LOGIN_FAILED else scopes.server
+                    self._count_refusal(scope, error, is_news=not has_failed)
                     raise
                 tries = await self._wait_for_next_try(tries or self._task_for(entry), entry, error)
             else:
@@ -196,7 +205,7 @@ class GroupOrigin:
         if is_asked_to_wait or self._failures[scope] >= FAILURES_TO_HOLD:
             self._holds[scope] = error
 
-    def _check_holds(self, scopes: tuple[str, ...]) -> None:
+    def _check_holds(self, scopes: _Scopes) -> None:
         for scope in scopes:
             if scope in self._holds:
                 raise Held(self._holds[scope])
@@ -233,13 +242,13 @@ class GroupOrigin:
 
     # -- small files ------------------------------------------------------------------------------------------------
 
-    async def _fetch_small(self, entry: Entry, scopes: tuple[str, ...], has_room: asyncio.Event) -> Downloaded | None:
+    async def _fetch_small(self, entry: Entry, scopes: _Scopes, has_room: asyncio.Event) -> Downloaded | None:
         """Return None if the file is a job for aria2."""
         if (entry.size or 0) > MAX_SMALL_BYTES:
             return None
         async with (
-            self._connection_slot(scopes[0]),
-            self._client_for(entry, scopes[0]).connection() as connection,
+            self._connection_slot(scopes.server),
+            self._client_for(entry, scopes.server).connection() as connection,
             self._request_slots,
         ):
             await has_room.wait()
@@ -256,7 +265,7 @@ class GroupOrigin:
         return Downloaded(file.data, file.validator, file.modified)
 
     def _client_for(self, entry: Entry, origin: str) -> SmallFileClient:
-        """A folder has one client. A named list has one for each server and request."""
+        """Return the client for a file. A folder has one client, and a named list one for each server and request."""
         spec = self._group.spec
         key = "" if spec.urls else repr((origin, entry.headers, entry.options))
         if key not in self._clients:
@@ -278,10 +287,10 @@ class GroupOrigin:
 
     # -- large files ------------------------------------------------------------------------------------------------
 
-    async def _fetch_large(self, number: int, entry: Entry, scopes: tuple[str, ...], tries: Task | None) -> Downloaded:
+    async def _fetch_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
         storage, name = self._context.storage, _folder_of(number, entry)
         task = replace(tries or self._task_for(entry), spec=self._valid_spec(entry))
-        async with self._large_slots, self._connection_slot(scopes[0]):
+        async with self._large_slots, self._connection_slot(scopes.server):
             if kept := await storage.finish_file(task.id, name, None):
                 size = (await in_thread("storage.cannot_prepare", kept.stat)).st_size
                 self.unpublished_bytes += size
@@ -292,9 +301,8 @@ class GroupOrigin:
             starts_over = last is not None and retry.cause(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
             is_resumed = await in_thread("storage.cannot_prepare", lambda: any(folder.iterdir()))
-            download = await self._run_job(
-                self._job_for(task, folder, scopes[0]), _LargeFile(number, entry, is_resumed)
-            )
+            job = self._job_for(task, folder, scopes.server)
+            download = await self._run_job(job, _LargeFile(number, entry, is_resumed))
         if download.status != "complete":
             failure = download_failed(task, download)
             raise _Interrupted(failure.code, failure.message, failure.kind, failure.retry_after, download.completed)
@@ -346,12 +354,8 @@ class GroupOrigin:
         for gid, file in added.items():
             if gid not in self.large_files or file.ended.is_set():
                 continue
-            # A restarted aria2 has no downloads. This error makes the file resume.
-            lost = Download(
-                gid=gid, status="error", error_code=retry.UNKNOWN_ERROR, error_message="failure.aria2_stopped"
-            )
-            before, status = file.status or Download(gid=gid, status="waiting"), downloads.get(gid, lost)
-            file.status = status
+            before = file.status or Download(gid=gid, status="waiting")
+            status = file.status = downloads.get(gid, _LOST)
             self.unpublished_bytes += status.completed - before.completed
             is_old = file.is_resumed and not before.completed
             self.uncounted_bytes += status.completed if is_old else max(0, status.relayed_bytes - before.relayed_bytes)

@@ -6,7 +6,6 @@ otherwise from its server.
 
 import asyncio
 import shutil
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 import structlog
@@ -18,17 +17,15 @@ from ariacluster.domain.name_conflicts import FILE_EXISTS, OTHER_CONTENT, TAKEN_
 from ariacluster.domain.task import FailureKind, Result, Task
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.files.copy_placement import SOURCE_ERROR
-from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
+from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
-from ariacluster_node.state.file_locations import folders_of, senders_of
-from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.storage.interface import FileRow, ManifestFile, NewFile, RowsRequest
+from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held
+from ariacluster_node.worker.group_peers import GroupPeers, row_for
 
 log = structlog.get_logger()
 
@@ -44,9 +41,6 @@ MAX_PASSES = 4
 
 MAX_NAMED_FILES, MAX_NAMED_CHARS = 3, 60
 """Limits of the paths in the error of the task."""
-
-MAX_RELATIVE_PAGES = 10
-"""Larger groups from the same server are not searched for identical files."""
 
 _NO_FILE = ManifestFile(name="", size=0, modified=0)
 
@@ -80,12 +74,12 @@ class GroupRun:
         self._replica = context.replica
         self._files = context.files
         self._listings = listings
-        self._transfer = GroupTransfer(context, group)
-        self._silent_nodes: set[str] = set()
+        self._peers = GroupPeers(context, listings, group)
+        self._transfer = self._peers.transfer
         self._present = _Totals()
-        """What the first pass has found."""
+        """The files that the first pass has found in place."""
         self._published = _Totals()
-        """What has come from the servers."""
+        """The files that have come from the servers."""
         self._part: dict[int, NewFile] = {}
         self._part_bytes = 0
         self._part_errors: dict[int, tuple[ManifestFile, str]] = {}
@@ -177,13 +171,13 @@ class GroupRun:
             async with asyncio.TaskGroup() as downloads:
                 for index in range(len(self._listing.pages)):
                     if found is self._present:
-                        await self._take_originals(numbers_of_page(index))
+                        await self._peers.take_originals(index)
                     lacking, failed_before = await self._lacking(index, found)
                     if not may_fetch:
                         for number, entry in lacking.items():
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
                         continue
-                    await self._take_from_nodes(index, lacking)
+                    await self._peers.take_lacking(index, lacking)
                     for number, entry in lacking.items():
                         await self._open_files.acquire()
                         downloads.create_task(self._download(number, entry, has_failed=number in failed_before))
@@ -204,111 +198,24 @@ class GroupRun:
         files, faults, _ = await self._files.check(self._group.id, numbers=numbers_of_page(index))
         wanted = {number: entry for number, entry in entries.items() if not entry.is_dropped}
         await self._files.change_rows(self._transfer.head, files.keys() - wanted.keys(), as_removed)
-        lacking, is_keeper = {}, not self._transfer.head.naming.renames
+        lacking = {}
         for number, entry in wanted.items():
             row, fault = files.get(number), faults.get(number)
-            if row is None or not FileRow(row).has(entry) or (row.is_displaced and is_keeper):
+            if row is None or not row.is_for(entry) or (row.is_displaced and self._transfer.head.is_kept):
                 lacking[number] = entry
             elif fault is None:
                 found.add(row)
             elif isinstance(fault, Conflict):  # The user has edited it, so a download would not get its name.
-                self._give_up(
-                    number, entry, GatewayError(FILE_EXISTS, self._on_this_node(message(OTHER_CONTENT, path=row.path)))
-                )
+                reason = self._on_this_node(message(OTHER_CONTENT, path=row.path))
+                self._give_up(number, entry, GatewayError(FILE_EXISTS, reason))
             else:
                 lacking[number] = entry
         return lacking, {number for number, row in files.items() if row.error}
 
-    async def _take_originals(self, numbers: range) -> None:
-        """Replace files by the other versions that keepers have had since before; see `ManifestFile.precedes`."""
-        own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, numbers))
-        if not own or self._replica.standalone:
-            return
-        keepers = {copy.folder for copy in self._group.copies if copy.arrived_at} - {self._files.folder}
-        for member in senders_of(self._group, folders_of(self._replica.state.members)):
-            if member.folder not in keepers or member.id in self._silent_nodes:
-                continue
-            senders, offers = Senders(self._group.id, [member]), {}
-            try:
-                page = await self._transfer.rows(senders, RowsRequest(task=self._group.id, first=numbers.start))
-                for number in own.keys() & page.rows.keys():
-                    file, row = page.rows[number].file, own[number]
-                    differs = file.size != row.size or (
-                        file.is_hashed and row.is_hashed and file.digests != row.digests
-                    )
-                    if differs and file.precedes(row) and not page.rows[number].fault:
-                        offers[number] = Offer(number, file)
-                await self._transfer.fetch(senders, offers)
-            except Unavailable:  # That keeper asks for another run if this has mattered.
-                self._silent_nodes.add(member.id)
-
-    async def _take_from_nodes(self, index: int, lacking: dict[int, Entry]) -> None:
-        """Fetch the files that other nodes have, and remove them from `lacking`."""
-        state = self._replica.state
-        if self._replica.standalone or not lacking:
-            return
-        own_numbers = {number: number for number in lacking}
-        await self._take(state.tasks.get(self._group.id, self._group), index, own_numbers, lacking)
-        by_checksum = {entry.checksum: number for number, entry in lacking.items() if entry.checksum}
-        if not by_checksum:
-            return
-        for other in self._relatives():
-            assert other.listing is not None
-            for other_index in range(len(other.listing.pages)):
-                try:
-                    entries = await self._listings.page(other.listing, other_index)
-                except AriaClusterError:
-                    break
-                same = {n: by_checksum[entry.checksum] for n, entry in entries.items() if entry.checksum in by_checksum}
-                await self._take(other, other_index, same, lacking)
-
-    def _relatives(self) -> list[Task]:
-        """Return the other groups from the same server, such as another selection of the same model."""
-        state, origins = self._replica.state, origins_of(self._group.spec)
-        others = (state.tasks[task_id] for task_id in state.groups if task_id != self._group.id)
-        small = (other for other in others if other.listing and len(other.listing.pages) <= MAX_RELATIVE_PAGES)
-        return [other for other in small if origins and origins_of(other.spec) == origins]
-
-    async def _take(self, source: Task, index: int, numbers: Mapping[int, int], lacking: dict[int, Entry]) -> None:
-        """Fetch files of one page from the copies of `source`. `numbers`: ours by those that they have there."""
-        is_own = source.id == self._group.id
-        by_folder = {member.folder: member for member in senders_of(source, folders_of(self._replica.state.members))}
-        if is_own:
-            by_folder.pop(self._files.folder, None)
-        for member in by_folder.values():
-            if member.id in self._silent_nodes or lacking.keys().isdisjoint(numbers.values()):
-                continue
-            senders, offers = Senders(source.id, [member]), {}
-            try:
-                page = await self._transfer.rows(
-                    senders, RowsRequest(task=source.id, first=numbers_of_page(index).start)
-                )
-                for their_number, row in page.rows.items():
-                    if row.fault or (entry := lacking.get(number := numbers.get(their_number, 0))) is None:
-                        continue
-                    if is_own and row.has(entry):
-                        offers[number] = Offer(their_number, row.file)
-                    elif not is_own and row.file.checksum == entry.checksum:
-                        offers[number] = Offer(their_number, self._row_for(entry, row.file))
-                errors = await self._transfer.fetch(senders, offers)
-            except Unavailable as error:
-                if not error.message.startswith(SOURCE_ERROR):
-                    raise
-                self._silent_nodes.add(member.id)
-                # Some of the files may have arrived.
-                rows = (await self._files.rows(RowsRequest(task=self._group.id, first=min(lacking)))).rows
-                errors = {n: error for n in offers if n not in rows or rows[n].fault or not rows[n].has(lacking[n])}
-            for number in offers.keys() - errors.keys():
-                del lacking[number]
-
-    def _row_for(self, entry: Entry, row: ManifestFile) -> ManifestFile:
-        name, checksum = f"{self._group.spec.out}/{entry.path}", entry.checksum or ""
-        return replace(row, name=name, checksum=checksum, changed_at=entry.changed_at, attempt=self._group.attempt)
-
     async def _download(self, number: int, entry: Entry, *, has_failed: bool) -> None:
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
-            row = self._row_for(entry, replace(_NO_FILE, modified=file.modified, validator=file.validator))
+            row = row_for(self._group, entry, replace(_NO_FILE, modified=file.modified, validator=file.validator))
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:
@@ -336,7 +243,7 @@ class GroupRun:
             self._failed_files += 1
 
     def _give_up(self, number: int, entry: Entry, error: GatewayError) -> None:
-        self._part_errors[number] = self._row_for(entry, _NO_FILE), error.message
+        self._part_errors[number] = row_for(self._group, entry, _NO_FILE), error.message
         if error.kind not in retry.SERVER_PROBLEMS:
             self._count_failure(entry.path, error)
         elif self._server_problem is None:
@@ -367,7 +274,8 @@ class GroupRun:
         if not part:
             return part
         incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
-        free, fitting = (await asyncio.to_thread(shutil.disk_usage, incoming)).free, {}
+        free = (await asyncio.to_thread(shutil.disk_usage, incoming)).free
+        fitting = {}
         for number, file in part.items():
             size = len(file.content) if isinstance(file.content, bytes) else 0
             if not size or free >= max(self._replica.state.settings.min_free, size + MANIFEST_BYTES):
@@ -376,8 +284,9 @@ class GroupRun:
         return fitting
 
     async def _publish_part(self) -> None:
-        part, self._part, self._part_bytes = dict(sorted(self._part.items())), {}, 0
-        noted, self._part_errors = self._part_errors, {}
+        part, noted = dict(sorted(self._part.items())), self._part_errors
+        self._part, self._part_errors = {}, {}
+        self._part_bytes = 0
         self._part_has_room.set()
         head = self._transfer.head
         fitting = await self._fitting(part)
@@ -387,9 +296,8 @@ class GroupRun:
         for number, file in part.items():
             self.origin.unpublished_bytes -= file.row.size
             if error := errors.get(number):
-                self._count_failure(
-                    file.row.name.partition("/")[2], GatewayError(retry.IO_ERROR, self._on_this_node(error.message))
-                )
+                reason = self._on_this_node(error.message)
+                self._count_failure(file.row.entry_path, GatewayError(retry.IO_ERROR, reason))
             else:
                 self._published.add(file.row)
         await self._files.change_rows(head, noted, lambda number, row: with_error(row, *noted[number]))

@@ -4,7 +4,7 @@ from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
 from ariacluster_node.state import file_locations, keepers
-from ariacluster_node.storage.interface import FileRow
+from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.parts import PartPublisher
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.worker.group_run import GroupRun
@@ -26,8 +26,8 @@ MUTATIONS = {
         "add rest add rest update rest",
     ),
     "versions-in-rows": Mutation(
-        FileRow.has,
-        " and self.file.changed_at == entry.changed_at",
+        ManifestFile.is_for,
+        " and self.changed_at == entry.changed_at",
         "",
         "is completed before",
         "add rest update rest",

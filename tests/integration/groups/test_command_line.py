@@ -89,6 +89,17 @@ async def test_get_skips_a_namesake_that_has_lost_its_file(site: Site) -> None:
     assert "(files missing" in (await site.run("rm", "twice", code=1)).err
 
 
+async def test_get_takes_each_file_from_a_keeper_that_has_it(site: Site, tmp_path: Path) -> None:
+    files = {"a": "1", "b": "2"}
+    link = site.publish("halves", files)
+    for node in (site.node, site.other):
+        await site.run("add", "-r", link, "--deliver-to", node.name, "--wait")
+    (site.node.downloads / "halves/a").unlink()
+    (site.other.downloads / "halves/b").unlink()
+    await site.run("get", "halves", "-O", str(tmp_path))
+    assert content(tmp_path / "halves") == files
+
+
 async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> None:
     await site.run(
         "add", "-r", site.publish("checked", {"good": "1", "bad": "2", "lost": "4"}), "--node", site.node.name, "--wait"

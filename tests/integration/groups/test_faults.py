@@ -21,7 +21,9 @@ from tests.integration.files.steps import (
     ask,
     completed,
     delete,
+    mounted,
     restart,
+    run,
     share,
     task_when,
 )
@@ -290,3 +292,40 @@ async def test_edit_on_one_keeper_does_not_keep_the_file_from_a_new_one(cluster:
     assert files_in(source.on(b)) == source.files
     async with aiohttp.request("GET", f"http://{a.address}{link}") as response:
         assert await response.read() == source.files["000.bin"]
+
+
+async def test_copy_that_cannot_arrive_leaves_the_group_usable(cluster: Cluster, source: Source) -> None:
+    a, b, _ = cluster.nodes
+    group = await completed(a, await source.add(a))
+    source.on(b).mkdir()
+    (source.on(b) / "001.bin").write_bytes(b"mine")
+    await ask(a, "POST", f"/tasks/{group['id']}/copy", {"node": b.name})
+
+    def has_failed_copy(found: Any) -> bool:
+        return [transfer["status"] for transfer in found["transfers"]] == ["failed"]
+
+    assert "001.bin" in (await task_when(a, group, has_failed_copy, "the copy has failed"))["transfers"][0]["reason"]
+    assert await share(a, group, file=2)
+    (source.on(b) / "001.bin").unlink()
+    await ask(a, "POST", f"/tasks/{group['id']}/retry")
+    await completed(a, group)
+    assert files_in(source.on(b)) == source.files
+
+
+async def test_group_waits_on_a_full_disk_and_keeps_what_fits(tmp_path: Path, source: Source) -> None:
+    source.files = {f"{number}.bin": bytes(1_000_000) for number in range(30)}
+    async with (
+        mounted(tmp_path / "disk", "-t", "tmpfs", "-o", "size=20m", "tmpfs") as disk,
+        nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
+    ):
+        [node] = cluster.nodes
+        await ask(node, "PATCH", "/settings", {"min_free": 5_000_000, "retry_delay": 1, "max_retry_delay": 1})
+        links = "\n".join(source.url + name for name in source.files)
+        group = (await ask(node, "POST", "/groups", {"text": links, "name": source.name}))["task"]
+        await task_when(node, group, lambda found: "full" in found["reason"], "the group waits for room")
+        kept = files_in(disk / source.name)
+        assert len(kept) >= 10
+        assert not await run("mount", "-o", "remount,size=100m", disk)
+        await completed(node, group)
+        assert files_in(disk / source.name).keys() == source.files.keys()
+        assert {source.requests[name] for name in kept} == {1}
