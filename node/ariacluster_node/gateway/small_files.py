@@ -56,7 +56,11 @@ MIN_GAIN = 1.2
 """Twice the connections must be this much faster. A smaller difference is often chance."""
 
 MAX_BUSY_SHARE = 0.8
-"""If the loop computes for more of its time, further connections would only wait for it."""
+"""If the process computes for more of its time, further connections would only wait for the GIL."""
+
+MAX_STARTS = 4
+"""Requests that start in one round of the event loop. Otherwise all connections would run in step, and each round would take
+as long as all their responses together. An API request needs about ten rounds."""
 
 REQUEST_BYTES = 16 * 1024
 """A request counts as this many bytes of speed, so that tiny files count, too."""
@@ -181,7 +185,7 @@ def _checksum_in(headers: Mapping[str, str]) -> str:
 class ConnectionLimit:
     """The number of connections to a server. It doubles on trial, and stays so if that is faster. Times in seconds."""
 
-    def __init__(self, ceiling: int, now: float, cpu_time: Callable[[], float] = time.thread_time) -> None:
+    def __init__(self, ceiling: int, now: float, cpu_time: Callable[[], float] = time.process_time) -> None:
         self._cpu_time = cpu_time
         self.value = min(FIRST_CONNECTIONS, ceiling)
         self._ceiling = ceiling
@@ -253,6 +257,7 @@ class _Client:
         self._limit = ConnectionLimit(int(min(MAX_CONNECTIONS, self._max_total)), _now())
         self._direct = _Uplink(DIRECT)
         self._used = 0
+        self._starting = asyncio.Semaphore(MAX_STARTS)
         self._known_relays: dict[str, _Uplink] = {}
         self._relays: list[_Uplink] = []
         """The nodes that may relay, as of `_relays_at`."""
@@ -361,6 +366,8 @@ class _Client:
             self._release(connection)
 
     async def _request_file(self, entry: Entry) -> SmallFile | None:
+        async with self._starting:
+            await asyncio.sleep(0)
         began = _now()
         file = await fetch_file(self._session, entry, self._admit)
         if file:
