@@ -102,7 +102,8 @@ async def get(
                     client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped]
                 )
                 for file, target in pairs:
-                    if file.index in skipped and file.status == "missing":  # Another keeper may still have it.
+                    may_be_on_a_keeper = file.status == "missing" or (file.status == "failed" and file.available > 0)
+                    if file.index in skipped and may_be_on_a_keeper:
                         with suppress(NotFound, Conflict):
                             saved += await _save_all(client, output, found.id, [(file, target)])
                             del skipped[file.index]

@@ -338,7 +338,8 @@ class Aria2Methods:
             return gid_of(task)
         if task.state in FINAL:
             raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
-        await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
+        # A group that waits may only be in a sync, so it must stay with its keepers and patterns.
+        await self._replica.change(Cancel(task.id) if is_active(task) or task.listing else Remove(task.id))
         return gid_of(task)
 
     async def _pause(self, gid: str) -> str:

@@ -1,6 +1,7 @@
 """Notice arrivals, run the command for one at a time, and record its results in the history."""
 
 import os
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -10,13 +11,14 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import StoredListing, numbers_of_page
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, Result, Task, TaskState, name_of
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.arrivals.run_queue import Arrival, RunQueue
 from ariacluster_node.arrivals.shell import run_shell
 from ariacluster_node.state.commands import RecordIncident
-from ariacluster_node.state.file_locations import may_drop
+from ariacluster_node.state.file_locations import folders_of, may_drop
 from ariacluster_node.state.history import MAX_DETAIL_CHARS, MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -34,7 +36,7 @@ _BEGUN = {"begun": ""}
 """Stored with the files that are older than the setting, because there may be none."""
 
 
-def has_arrived(task: Task | None, folder: str) -> bool:
+def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -> bool:
     """Return whether the task is completed, and its files are in the folder to stay."""
     if task is None or task.state is not TaskState.COMPLETED:
         return False
@@ -43,7 +45,9 @@ def has_arrived(task: Task | None, folder: str) -> bool:
         return False
     # The downloader's copy of a single task is surplus after the delivery, but stays if `copies` needs it.
     is_leaving = own.surplus if task.listing else may_drop(task, folder, stored)
-    return not is_leaving and all(copy.replaces != folder for copy in task.copies)
+    # A move to a node that has left the cluster will never take the files away.
+    is_moving = any(copy.replaces == folder and copy.folder in folders_of(members) for copy in task.copies)
+    return not (is_leaving or is_moving)
 
 
 def _key_of(task: Task, result: Result) -> str:
@@ -89,9 +93,9 @@ class Arrivals:
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         self._must_scan |= applied is None
-        folder = self._stored_files.folder
+        folder, members = self._stored_files.folder, self._replica.state.members
         for before, after in applied.changes if applied else ():
-            if after and has_arrived(after, folder) and not has_arrived(before, folder):
+            if after and has_arrived(after, folder, members) and not has_arrived(before, folder, members):
                 self._due[after.id] = after
         if self._due or self._must_scan:
             self._changed()
@@ -119,7 +123,7 @@ class Arrivals:
         arrivals = []
         async for known in in_turns(due.values()):
             task = self._replica.state.tasks.get(known.id, known)
-            result = task.result if has_arrived(task, self._stored_files.folder) else None
+            result = task.result if has_arrived(task, self._stored_files.folder, self._replica.state.members) else None
             if task.listing and task.id in self._arrived:
                 await self._skip_old_group(task, result)
             if result is None or (key := _key_of(task, result)) in self._arrived:

@@ -456,8 +456,10 @@ class CopyKeeper:
         if copy and lane in _FETCHING:
             await self.work.fetch(task, copy)
             return
+        # The keepers of a canceled group keep their jobs for its next run.
+        has_job = copy and copy.job and is_keeper and task.state is not TaskState.CANCELED
         # A running group puts its files together in the same place.
-        if not (copy and copy.job and is_keeper) and not (task.listing and self._runs_here(task)):
+        if not has_job and not (task.listing and self._runs_here(task)):
             await self.work.discard(task.id)
         if task.result is None:
             return

@@ -77,6 +77,9 @@ _MAX_ANSWER_BYTES = MAX_SMALL_BYTES + 4096
 _REFUSALS = (TRY_AGAIN, 403)
 """Some servers close the connection or answer 403 when a client has too many."""
 
+_BUSY = (429, 503)
+"""Statuses that may only mean too many requests at a time, unless the server also says how long to wait."""
+
 _NO_RECORD = VersionRecord(Path())
 """A small file has no partial data, so this is never loaded or saved."""
 
@@ -358,7 +361,7 @@ class _Client:
                 if is_raised:
                     is_one_too_many = error.kind in retry.SERVER_PROBLEMS or error.status in _REFUSALS
                 else:
-                    is_one_too_many = error.status == 503 and (others > 0 or self._direct.used > 1)
+                    is_one_too_many = error.status in _BUSY and (others > 0 or self._direct.used > 1)
                 if is_one_too_many or error.kind in retry.SERVER_PROBLEMS:
                     self._limit.count_refusal(limit, _now())
                 if error.retry_after or not is_one_too_many or self._limit.value >= limit:

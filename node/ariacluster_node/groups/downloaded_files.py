@@ -62,12 +62,12 @@ class DownloadedFiles:
             rows = await self._rows(group, numbers_of_page(index), nodes)
             # Asking a silent node again would take its timeout for each page.
             nodes = {folder: nodes[folder] for folder in rows}
-            is_hidden = any(_may_have_files(group, copy) for copy in copies if copy.folder not in rows)
+            hidden = [copy for copy in copies if copy.folder not in rows and _may_have_files(group, copy)]
             settled = [
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
             yield [
-                _known_file(group, number, entry, list(rows.values()), settled, is_hidden)
+                _known_file(group, number, entry, list(rows.values()), settled, hidden)
                 async for number, entry in in_turns(entries.items())
             ]
 
@@ -94,11 +94,14 @@ def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
 
 
 def _known_file(
-    group: Task, number: int, entry: Entry, answers: list[_Rows], settled: list[_Rows], is_hidden: bool
+    group: Task, number: int, entry: Entry, answers: list[_Rows], settled: list[_Rows], hidden: list[Copy]
 ) -> KnownFile:
-    """`answers`: of all folders that could be asked. `is_hidden`: another one may have files."""
+    """`answers`: of all folders that could be asked. `hidden`: the other copies that may have files."""
+    is_hidden = bool(hidden)
     if not answers:
-        return KnownFile(entry, is_hidden and not entry.is_dropped, is_hidden, group.state in INACTIVE, entry.size)
+        # A completed group has lost its files if all its keepers have left the cluster.
+        needs_retry = group.state in (INACTIVE if is_hidden else FINAL)
+        return KnownFile(entry, is_hidden and not entry.is_dropped, is_hidden, needs_retry, entry.size)
     found = [rows[number] for rows in answers if number in rows]
     if stored := next((row for row in found if _has_file(row, entry)), None):
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in settled)
@@ -107,7 +110,10 @@ def _known_file(
     is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
     is_missing = [row.fault.startswith("file_error.missing") for row in found if row.file.is_for(entry)]
     is_taken_away = bool(is_missing) and all(is_missing) and not (is_hidden or entry.is_dropped)
-    return KnownFile(entry, False, is_hidden, is_lost or group.state in FINAL, entry.size, is_taken_away=is_taken_away)
+    # A keeper that has had all files since this one was listed may have the only copy, if the source has deleted it.
+    is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in hidden)
+    needs_retry = is_lost or group.state in FINAL
+    return KnownFile(entry, is_downloaded, is_hidden, needs_retry, entry.size, is_taken_away=is_taken_away)
 
 
 def _has_file(row: FileRow | None, entry: Entry) -> bool:

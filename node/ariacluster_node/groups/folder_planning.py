@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import GroupSpec
+from ariacluster.domain.task import GroupSpec, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster_node.gateway import versions
@@ -99,7 +99,8 @@ class FolderPlanner:
         if old.is_dropped:
             plan.count_new(listed)
             return replace(old, is_dropped=False) if file.is_downloaded else self._current(old, listed)
-        if file.is_taken_away and not self._is_requested(old.path):
+        is_canceled = plan.known is not None and plan.known.state is TaskState.CANCELED and not file.is_downloaded
+        if (file.is_taken_away or is_canceled) and not self._is_requested(old.path):
             plan.dropped.add(old)
             return replace(old, is_dropped=True)
         # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.

@@ -174,7 +174,8 @@ class Groups:
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, field="options")
         added = Selection(tuple(request.include), tuple(request.exclude))
-        if known.state is TaskState.CANCELED:  # the user has said that the missing files are not wanted
+        # The patterns of a group that has had all its files must stay, so that a sync still compares those files.
+        if known.state is TaskState.CANCELED and not any(copy.arrived_at for copy in known.copies):
             plan.group = replace(plan.group, include=added.include, exclude=added.exclude, earlier=())
         else:
             plan.group = path_patterns.extended(plan.group, added)
@@ -229,7 +230,9 @@ class Groups:
             return next(iter(groups), None), me.id
         targets = set(named_folders(target, folders))
         kept = (group for group in groups if not targets.isdisjoint(keeping_folders(group, folders)))
-        alike = (group for group in groups if _has_same_selection(group.spec, spec))
+        # A removed node may come back, and a download of the current files must not replace those that it has kept.
+        present = (group for group in groups if not _has_lost_its_keepers(group, folders))
+        alike = (group for group in present if _has_same_selection(group.spec, spec))
         return next(kept, None) or next(alike, None), target
 
     def _groups_like(self, spec: TaskSpec) -> list[Task]:
@@ -367,6 +370,11 @@ def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
 
 def _group_of(spec: TaskSpec) -> GroupSpec:
     return spec.group or GroupSpec()
+
+
+def _has_lost_its_keepers(group: Task, folders: Folders) -> bool:
+    """Return whether the group's files are only on nodes that have left the cluster."""
+    return any(copy.arrived_at for copy in group.copies) and not keeping_folders(group, folders)
 
 
 def _has_same_selection(first: TaskSpec, second: TaskSpec) -> bool:

@@ -24,13 +24,14 @@ from ariacluster_node.scheduler.placement import (
     PREFETCH_S,
     Candidate,
     Choice,
-    absent_keeper,
     candidate,
     choose,
     estimated_size,
     hold_for,
+    keeper_wait_reason,
     penalties,
     stays_on,
+    without_detours,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
@@ -330,11 +331,16 @@ class _Decision:
             task = self._state.tasks[place.task_id]
             with self._guard(task.id):
                 connections = self._connections(task, place.origins)
-                if connections is None or self._may_return(task.data_node) or absent_keeper(task, self._views.values()):
+                if connections is None or self._awaits_node(task):
                     continue
-                nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
+                suitable = without_detours(task, self._nodes.values())
+                nodes = [c._replace(open_slots=1) for c in suitable if self._may_overtake(task, c)]
                 if choice := self._choose(task, place.origins, nodes):
                     yield self._assignment(task, place.origins, choice, connections)
+
+    def _awaits_node(self, task: Task) -> bool:
+        """Return whether a pending task waits for the node that has its partial data or its files."""
+        return self._may_return(task.data_node) or bool(keeper_wait_reason(task, self._views.values()))
 
     def _may_overtake(self, task: Task, c: Candidate) -> bool:
         overtaken = len(list(takewhile(partial(overtakes, task), self._state.idle_at(c.id))))
@@ -352,9 +358,9 @@ class _Decision:
                 if connections is None:
                     walk.skip_line()
                     continue
-                if self._may_return(task.data_node) or absent_keeper(task, self._views.values()):
+                if self._awaits_node(task):
                     continue
-                choice = self._choose(task, place.origins, self._nodes.values())
+                choice = self._choose(task, place.origins, without_detours(task, self._nodes.values()))
                 if choice is None:
                     if self._state.outages.keys().isdisjoint(place.origins):
                         # No node can take this task, so none can take others with the same requirements.

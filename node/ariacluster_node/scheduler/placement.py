@@ -7,7 +7,6 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task
 from ariacluster.messages import message
@@ -301,16 +300,40 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
     return message("placement.chosen", node=member.name, reasons=parts)
 
 
-def absent_keeper(task: Task, views: Iterable[NodeView]) -> Member | None:
-    """Return the keeper that a group waits for, if all are offline and one has had its files. Another node would have to
-    download all of them again."""
+def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
+    """Return why a group waits for a keeper that has had its files; empty if it doesn't.
+
+    It waits while no keeper can work, because another node would have to download all files again.
+    """
     if task.listing is None or task.spec.node or task.spec.tags:
-        return None
+        return ""
     copies = {copy.folder: copy for copy in task.copies if not copy.surplus}
-    keepers = [view for view in views if view.member.folder in copies]
-    if any(view.online for view in keepers):
-        return None
-    return next((view.member for view in keepers if copies[view.member.folder].arrived_at), None)
+    reason = ""
+    for view in views:
+        if (copy := copies.get(view.member.folder)) is None:
+            continue
+        if not view.online:
+            obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.member.absence}")
+        elif view.report and view.report.problem:
+            problem = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
+            obstacle = message("waiting.unavailable", reasons=[problem])
+        else:
+            return ""
+        if copy.arrived_at:
+            reason = reason or obstacle
+    return reason
+
+
+def without_detours(task: Task, candidates: Collection[Candidate]) -> Collection[Candidate]:
+    """Return only the keepers that have had a group's files, if one of them can run it, even if that one is busy now.
+
+    Any other node would first have to copy the whole folder. After a failure, that may be the only way.
+    """
+    if task.listing is None or task.failures or task.spec.prefer_tags:
+        return candidates
+    requirements = requirements_of(task)
+    usable = (c for c in candidates if not c.unavailable_reason and c.matches(requirements))
+    return [c for c in usable if _distance(task, c) == 0] or candidates
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
@@ -334,8 +357,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     """Return why a pending task has no node yet."""
     if task.not_before > now:
         return _delay_reason(task, now)
-    if keeper := absent_keeper(task, (c.view for c in candidates)):
-        return message("waiting.keeper", node=keeper.name, status=f"absence.{keeper.absence}")
+    if reason := keeper_wait_reason(task, (c.view for c in candidates)):
+        return reason
     requirements = requirements_of(task)
     matching = [c for c in candidates if c.matches(requirements)]
     if not candidates:
@@ -354,7 +377,7 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
             message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
         return message("waiting.disk", size=format_size(task.size), nodes=available)
-    suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
+    suitable = [c for c in with_space if stays_on(state, task, c, now)] or without_detours(task, with_space)
     with_room = [c for c in suitable if c.accepts(task)]
     if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):
         return held

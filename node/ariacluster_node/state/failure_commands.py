@@ -71,7 +71,7 @@ def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[
     """Return when the server's problem began (ms, 0 if it has none), and the delay for each of the task's origins."""
     since, counts = retry.since(task, command.kind, at, command.fetched, state.settings), []
     if command.kind is FailureKind.THROTTLED:
-        counts = [_next_count(_known_hold(state, origin, at), at) for origin in origins_of(task.spec)]
+        counts = [_next_count(_known_hold(state, origin, at), task, command, at) for origin in origins_of(task.spec)]
     elif command.kind is FailureKind.UNREACHABLE:
         outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
         counts = [outage.consecutive_failures for outage in outages]
@@ -95,7 +95,7 @@ def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
     cause = command.message if verdict.names_host else ""
     if command.kind is FailureKind.THROTTLED:
         delays = {origin: max(delay, command.retry_after) for origin, delay in delays.items()}
-        _throttle_origins(state, task, delays, cause, at, is_requested=verdict.is_throttled)
+        _throttle_origins(state, task, command, delays, cause, at, is_requested=verdict.is_throttled)
     elif command.kind is FailureKind.UNREACHABLE:
         _record_unreachable(state, task, delays, cause, at)
     return _end_attempt(state, task, command, verdict, at)
@@ -155,13 +155,15 @@ def _known_hold(state: ClusterState, origin: str, at: int) -> Hold:
     return known if known and known.until + BACKOFF_RESET_MS >= at else Hold(0, 0)
 
 
-def _next_count(hold: Hold, at: int) -> int:
+def _next_count(hold: Hold, task: Task, command: Fail, at: int) -> int:
     """Return the hold's count with one more failure. Failures during one hold count once."""
+    if retry.has_new_files(task, command.fetched):  # The server works, as if a single download had completed.
+        return 1
     return max(1, hold.consecutive_failures + (hold.until <= at))
 
 
 def _throttle_origins(
-    state: ClusterState, task: Task, delays: dict[str, int], cause: str, at: int, *, is_requested: bool
+    state: ClusterState, task: Task, command: Fail, delays: dict[str, int], cause: str, at: int, *, is_requested: bool
 ) -> None:
     """Put the origins on hold for all nodes, if they have asked for it or another link has failed before. A single link may
     be broken on a server that works."""
@@ -171,7 +173,7 @@ def _throttle_origins(
         known = _known_hold(state, origin, at)
         until, count = at, known.consecutive_failures
         if is_requested or known.links not in (0, links):
-            until, count = at + min(delay, MAX_HOLD_MS), _next_count(known, at)
+            until, count = at + min(delay, MAX_HOLD_MS), _next_count(known, task, command, at)
         is_still_requested = known.is_requested and known.until > at
         holds[origin] = Hold(max(known.until, until), count, cause, links, is_requested or is_still_requested)
     state.holds = holds

@@ -12,6 +12,7 @@ from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     FINAL,
     NO_DATA,
+    Checkpoint,
     Copy,
     CopyJob,
     CopyState,
@@ -245,13 +246,22 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     if task.state is TaskState.COMPLETED:
         canceled = without_jobs(task, at)
     elif task.listing and task.state is TaskState.DELIVERING:
-        copies = (_without_job(copy) if copy.job is CopyJob.USER else copy for copy in task.copies)
+        named = target_folders(task, folders_of(state.members))
+        copies = (_without_job(copy) if _is_added(task, copy, named) else copy for copy in task.copies)
         canceled = _after_delivery(state, _with_all(task, copies, at), at)
     else:
         return False
     if canceled != task:
         state.put(canceled)
     return canceled != task
+
+
+def _is_added(group: Task, copy: Copy, named: list[str]) -> bool:
+    """Return whether the copy's job comes from a later request: a copy, a move, or the link added for a further keeper."""
+    if copy.job is CopyJob.USER:
+        return True
+    is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and copy.folder not in named
+    return is_new_keeper and any(other.arrived_at for other in group.copies)
 
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:
@@ -336,7 +346,8 @@ def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders):
         return task
     copies = (_surplus(copy) if copy.original and not copy.delivered else copy for copy in task.copies)
-    return replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
+    task = replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
+    return keepers.with_heirs(task, folders) if task.listing else task
 
 
 def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, at: int) -> Outcome:
@@ -366,6 +377,10 @@ def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: 
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)
     running = replace(without_files(state, task, at), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
+    if is_final and task.listing and task.result:  # The other keepers still have all files, so they count as progress.
+        running = replace(
+            running, checkpoint=Checkpoint(task.result.total_bytes, completed_files=task.result.file_count)
+        )
     failure = Fail(task.id, task.attempt, FailureKind.NODE, code, reason, 0, permanent=is_final)
     return failure_commands.fail(state, running, failure, at)
 

@@ -74,9 +74,12 @@ def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
 
 
 def has_duties(task: Task, now: int) -> bool:
-    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link. `now` in ms."""
+    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, a share link, or the syncs of
+    a group. `now` in ms."""
     if not any(copy.state is not CopyState.WANTED for copy in task.copies):
         return False
+    if task.listing:
+        return True
     is_moving = task.delivery_due or any(copy.job or copy.surplus for copy in task.copies)
     needs_copies = task.state is TaskState.COMPLETED and (is_moving or task.spec.copies not in (None, 1))
     return needs_copies or task.shared_until > now

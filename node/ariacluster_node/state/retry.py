@@ -265,7 +265,14 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     return not (once or _advanced(task, failure))
 
 
+def has_new_files(task: Task, fetched: int) -> bool:
+    """Return whether the attempt of a group has got further than all before it. Its files may be tiny, so any byte counts."""
+    return task.listing is not None and fetched > max((f.fetched for f in task.failures), default=0)
+
+
 def _advanced(task: Task, failure: Failure, by: int = MIN_PROGRESS) -> bool:
+    if task.listing:
+        return has_new_files(task, failure.fetched)
     return failure.fetched >= max((f.fetched for f in task.failures), default=0) + by
 
 
@@ -274,7 +281,7 @@ def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: Cluste
     if kind not in SERVER_PROBLEMS:
         return 0
     last = task.failures[-1] if task.failures else None
-    if last is None or not last.since or fetched >= last.fetched + MIN_PROGRESS:
+    if last is None or not last.since or fetched >= last.fetched + MIN_PROGRESS or has_new_files(task, fetched):
         return at
     # After a long break, for example while the task was paused, the time starts again.
     longest_break = 2 * _to_ms(settings.max_retry_delay) + BACKOFF_RESET_MS

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, Task, TaskState
-from ariacluster.messages import text_fields
+from ariacluster.messages import message, text_fields
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
@@ -109,7 +109,10 @@ class FilePages:
             if keeper.folder != node.folder and not self._is_offline(keeper):
                 with suppress(Unavailable):
                     others = await self._task_files.rows(group, numbers, keeper.id)
-                    rows |= {number: row for number, row in others.items() if row.file.error}
+                    for number, other in others.items():
+                        if other.file.error:
+                            error = message("group.on_node", node=keeper.name, error=other.file.error)
+                            rows[number] = FileRow(replace(rows.get(number, other).file, error=error), fault=error)
         return rows
 
     async def _group_page(
@@ -164,6 +167,7 @@ def _group_file(
         status, path, length, available = "completed", row.file.path, row.file.size, row.file.size
     elif row and row.file.error:
         status, error = "failed", row.file.error
+        available = row.file.size if row.file.is_for(entry) else 0  # It may have failed only on another keeper.
     elif row and row.file.is_for(entry):
         status, path, length, error = "missing", row.file.path, row.file.size, row.fault
     elif group.result:

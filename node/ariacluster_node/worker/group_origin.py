@@ -135,6 +135,8 @@ class GroupOrigin:
         self._group = job.group
         self._throttle = Throttle(lambda: min(filter(None, (self.node_limit, self._limit_for_each())), default=0))
         self._large_slots = asyncio.Semaphore(MAX_LARGE_FILES)
+        self._max_large_files = MAX_LARGE_FILES
+        self._large_files_done = 0
         self._request_slots = asyncio.Semaphore(MAX_REQUESTS)
         self._connection_slots: dict[str, asyncio.Semaphore | None] = {}
         self._clients: dict[str, SmallFileClient] = {}
@@ -288,9 +290,35 @@ class GroupOrigin:
     # -- large files ------------------------------------------------------------------------------------------------
 
     async def _fetch_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
+        """Wait for a slot, and download the file with aria2.
+
+        A busy server may only have had too many connections; FTP servers often allow two. So its refusal costs the group one
+        slot, down to the last. After that, the file queues again as long as others arrive.
+        """
+        while True:
+            done_before, is_slot_lost = self._large_files_done, False
+            await self._large_slots.acquire()
+            try:
+                file = await self._run_large(number, entry, scopes, tries)
+            except _Interrupted as error:
+                if error.kind is not FailureKind.THROTTLED or error.retry_after:
+                    raise
+                if self._max_large_files > 1:
+                    self._max_large_files -= 1
+                    is_slot_lost = True
+                elif self._large_files_done == done_before:
+                    raise
+            else:
+                self._large_files_done += 1
+                return file
+            finally:
+                if not is_slot_lost:
+                    self._large_slots.release()
+
+    async def _run_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
         storage, name = self._context.storage, _folder_of(number, entry)
         task = replace(tries or self._task_for(entry), spec=self._valid_spec(entry))
-        async with self._large_slots, self._connection_slot(scopes.server):
+        async with self._connection_slot(scopes.server):
             if kept := await storage.finish_file(task.id, name, None):
                 size = (await in_thread("storage.cannot_prepare", kept.stat)).st_size
                 self.unpublished_bytes += size

@@ -14,6 +14,7 @@ import pytest_asyncio
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from ariacluster_node.gateway.interface import MAX_SMALL_BYTES
 from tests.integration.files.steps import (
     LARGE,
     PATIENCE_S,
@@ -50,6 +51,9 @@ class Source:
         self.last_start: dict[str, int] = {}
         """The first byte that the last request for a file has asked for."""
         self.running = self.most_running = 0
+        self.max_running: int | None = None
+        """Further requests at the same time get status 429."""
+        self.delay_s = 0.005
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         if not (name := request.match_info["name"]):
@@ -60,10 +64,12 @@ class Source:
         if (status := statuses.pop(0) if len(statuses) > 1 else statuses[0]) != 200:
             return web.Response(status=status)
         is_get = request.method == "GET"  # The listing asks for the sizes with HEAD.
+        if is_get and self.running == self.max_running:
+            return web.Response(status=429)
         self.running += is_get
         self.most_running = max(self.most_running, self.running)
         try:
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(self.delay_s)
         finally:
             self.running -= is_get
         data = self.files[name]
@@ -329,3 +335,49 @@ async def test_group_waits_on_a_full_disk_and_keeps_what_fits(tmp_path: Path, so
         await completed(node, group)
         assert files_in(disk / source.name).keys() == source.files.keys()
         assert {source.requests[name] for name in kept} == {1}
+
+
+async def test_file_that_only_a_sleeping_keeper_has_stays_in_the_group(cluster: Cluster, source: Source) -> None:
+    a, b, _ = cluster.nodes
+    original = dict(source.files)
+    group = await completed(a, await source.add(b))
+    await b.stop()
+    try:
+        del source.files["001.bin"]
+        source.statuses = {"001.bin": [404]}
+        await source.add(a)
+        await failed(a, group)
+        await ask(a, "POST", f"/groups/{group['id']}/sync", {})
+        await failed(a, group)
+    finally:
+        await restart(cluster, b)
+    await completed(a, group)
+    assert files_in(source.on(a)) == original
+
+
+async def test_canceled_request_leaves_the_earlier_patterns(cluster: Cluster, source: Source) -> None:
+    a = cluster.nodes[0]
+
+    async def add(name: str, *, paused: bool = False) -> Any:
+        request = {"url": source.url, "name": source.name, "include": [name], "defaults": {"paused": paused}}
+        return (await ask(a, "POST", "/groups", request))["task"]
+
+    group = await completed(a, await add("001.bin"))
+    await add("002.bin", paused=True)
+    await ask(a, "POST", f"/tasks/{group['id']}/cancel")
+    await completed(a, await add("003.bin"))
+    assert files_in(source.on(a)).keys() == {"001.bin", "003.bin"}
+    source.files["001.bin"] = b"changed"
+    await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+    await completed(a, group)
+    assert files_in(source.on(a))["001.bin"] == b"changed"
+
+
+@pytest.mark.parametrize("size", [1, MAX_SMALL_BYTES + 1], ids=["small", "large"])
+async def test_server_that_allows_two_requests_at_a_time_costs_no_attempt(
+    cluster: Cluster, source: Source, size: int
+) -> None:
+    a = cluster.nodes[0]
+    source.files = {f"{number}.bin": bytes(size) for number in range(8)}
+    source.max_running, source.delay_s = 2, 0.3
+    assert (await completed(a, await source.add(a)))["failures"] == []

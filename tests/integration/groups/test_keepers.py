@@ -132,3 +132,15 @@ async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> 
         model.commit(later := MODEL | {"shard": b"new"})
         again = await add(laptop, model)
         assert (again["task"]["id"], keepers(again), stored(laptop, model)) == (shared, [laptop.name], later)
+
+
+async def test_model_of_a_removed_keeper_is_downloaded_again(tmp_path: Path, model: Hub) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster:
+        nas, laptop = cluster.nodes
+        group = (await add(laptop, model))["task"]["id"]
+        await laptop.stop()
+        assert (await nas.call("DELETE", f"/nodes/{laptop.name}?force=true"))[0] == 200
+        _, preview = await nas.post("/groups/preview", request_for(model))
+        assert preview["group"] is None, "adding the link makes a download of its own"
+        synced = await completed(nas, f"/groups/{group}/sync", {})
+        assert (keepers(synced), stored(nas, model)) == ([nas.name], MODEL)

@@ -1,8 +1,12 @@
 """The leader's plan for a group: it chooses further keepers, and has the group downloaded again if its files are lost."""
 
-from ariacluster.domain.task import CopyState, TaskState
+from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster.domain.task import Checkpoint, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
-from tests.support.models.group_cluster import GroupCluster
+from ariacluster_node.state import retry
+from ariacluster_node.state.commands import Proposal
+from ariacluster_node.state.state_machine import apply
+from tests.support.models.group_cluster import GroupCluster, settled, sync
 
 
 def downloaded(roomiest: str) -> GroupCluster:
@@ -60,3 +64,33 @@ def test_another_folder_takes_over_from_a_full_one() -> None:
     cluster.report("d", CopyState.PARTIAL, error="storage.no_room")
     assert cluster.settle() == "ab"
     assert cluster.task.state is TaskState.COMPLETED
+
+
+def test_cancel_of_a_further_keeper_leaves_the_group_completed() -> None:
+    cluster = settled()
+    assert cluster.apply(sync(cluster.task, deliver_to="b")) == [None]
+    cluster.download_on("a")
+    assert cluster.apply(c.Cancel("t")) == [None]
+    assert (cluster.task.state, cluster.keepers()) == (TaskState.COMPLETED, "a")
+
+
+def test_group_that_an_aria2_client_dismisses_is_only_hidden() -> None:
+    cluster = settled()
+    assert cluster.apply(c.Dismiss("t")) == [None]
+    assert cluster.task.hidden
+
+
+def test_group_that_fails_on_one_keeper_still_counts_its_files() -> None:
+    cluster = downloaded("d")
+    cluster.report("b", CopyState.PARTIAL, error=OTHER_CONTENT)
+    assert (cluster.task.state, cluster.task.checkpoint) == (TaskState.FAILED, Checkpoint(7, completed_files=2))
+
+
+def test_pause_for_a_busy_server_grows_only_while_no_files_arrive() -> None:
+    cluster, counts = GroupCluster(), []
+    for attempt, fetched in enumerate((1, 2, 2, 2, 3), 1):
+        cluster.apply(c.Assign("t", attempt, "a", ""))
+        busy = c.Fail("t", attempt, FailureKind.THROTTLED, retry.OVERLOADED, "busy", 0, fetched=fetched, retry_after=1)
+        apply(cluster.state, Proposal(id=f"busy {attempt}", at=60_000 * attempt, node="a", commands=(busy,)))
+        counts += [hold.consecutive_failures for hold in cluster.state.holds.values()]
+    assert counts == [1, 1, 2, 3, 1]
