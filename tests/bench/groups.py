@@ -305,8 +305,9 @@ async def main() -> None:
             report.lines += await model(100_000_000 * scale, arguments.shards)
         if "huge" in parts:
             report.lines += await huge(Path(work), 10_000 * scale**2)
-    report.seconds = time.perf_counter() - began
-    show(report, Console(width=120), title="Groups")
+        # Deleting millions of files takes minutes, so the results come first.
+        report.seconds = time.perf_counter() - began
+        show(report, Console(width=120), title="Groups")
 
 
 if __name__ == "__main__":

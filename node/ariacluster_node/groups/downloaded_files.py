@@ -6,9 +6,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.listing import Entry, numbers_of_page
-from ariacluster.domain.task import FINAL, Copy, CopyState, Task
+from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.file_locations import folders_of, keeping_folders
@@ -39,6 +41,8 @@ class KnownFile(NamedTuple):
     """The ETag or Last-Modified of the download."""
     is_taken_away: bool = False
     """It was downloaded, and a user has deleted or moved it everywhere. A request for other files must not bring it back."""
+    is_restored: bool = False
+    """`entry` describes the version on the disk, and not the later one in the stored listing."""
 
 
 @dataclass(frozen=True)
@@ -106,14 +110,25 @@ def _known_file(
     if stored := next((row for row in found if _has_file(row, entry)), None):
         is_lacking = not all(_has_file(rows.get(number), entry) for rows in settled)
         return KnownFile(entry, True, True, is_lacking, stored.file.size, stored.file.validator)
+    if group.state is TaskState.CANCELED and (older := next((row for row in found if _is_older(row, entry)), None)):
+        # The user has canceled its replacement, so another one needs `--replace` again.
+        file = older.file
+        kept = replace(entry, size=file.size, checksum=file.checksum or None, version="", changed_at=file.changed_at)
+        return _known_file(group, number, kept, answers, settled, hidden)._replace(is_restored=True)
     # A row for an older version only waits to be replaced.
     is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
     is_missing = [row.fault.startswith("file_error.missing") for row in found if row.file.is_for(entry)]
     is_taken_away = bool(is_missing) and all(is_missing) and not (is_hidden or entry.is_dropped)
-    # A keeper that has had all files since this one was listed may have the only copy, if the source has deleted it.
+    # A keeper that has had all files since this one was listed must have it.
     is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in hidden)
     needs_retry = is_lost or group.state in FINAL
     return KnownFile(entry, is_downloaded, is_hidden, needs_retry, entry.size, is_taken_away=is_taken_away)
+
+
+def _is_older(row: FileRow, entry: Entry) -> bool:
+    """Return whether the row is that of an intact, earlier version of the entry's file."""
+    earlier = replace(entry, changed_at=row.file.changed_at)
+    return earlier.changed_at < entry.changed_at and _has_file(row, earlier)
 
 
 def _has_file(row: FileRow | None, entry: Entry) -> bool:

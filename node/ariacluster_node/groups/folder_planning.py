@@ -57,7 +57,7 @@ class FolderPlanner:
         differences = await self._compare(pairs)
         async for file, listed in in_turns(pairs):
             entry = self._updated(file, listed, differences.get(listed.path)) if listed else self._unlisted(file)
-            self._plan.draft.append(entry, is_changed=entry != file.entry)
+            self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
 
     def _find(self, path: str) -> Entry | None:
         """Return the source's entry for a path that the group has, if it is still selected."""
@@ -137,7 +137,9 @@ class FolderPlanner:
         # A file that is still to come may be in the commit that its link names.
         is_expected = is_selected and bool(plan.group.revision) and not file.needs_retry
         is_excluded_fault = file.needs_retry and not is_selected
-        if (file.is_downloaded or is_expected) and not (is_excluded_fault or self._is_in_the_way(old.path)):
+        # A keeper that can't be asked now may have the only copy.
+        is_kept = file.is_downloaded or (is_selected and file.may_exist)
+        if (is_kept or is_expected) and not (is_excluded_fault or self._is_in_the_way(old.path)):
             plan.has_gaps |= file.needs_retry
             return old
         plan.dropped.add(old)

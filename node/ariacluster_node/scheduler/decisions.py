@@ -31,7 +31,6 @@ from ariacluster_node.scheduler.placement import (
     keeper_wait_reason,
     penalties,
     stays_on,
-    without_detours,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
@@ -333,8 +332,7 @@ class _Decision:
                 connections = self._connections(task, place.origins)
                 if connections is None or self._awaits_node(task):
                     continue
-                suitable = without_detours(task, self._nodes.values())
-                nodes = [c._replace(open_slots=1) for c in suitable if self._may_overtake(task, c)]
+                nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
                 if choice := self._choose(task, place.origins, nodes):
                     yield self._assignment(task, place.origins, choice, connections)
 
@@ -360,7 +358,7 @@ class _Decision:
                     continue
                 if self._awaits_node(task):
                     continue
-                choice = self._choose(task, place.origins, without_detours(task, self._nodes.values()))
+                choice = self._choose(task, place.origins, self._nodes.values())
                 if choice is None:
                     if self._state.outages.keys().isdisjoint(place.origins):
                         # No node can take this task, so none can take others with the same requirements.

@@ -49,6 +49,10 @@ FAILURES_TO_MOVE = 3
 restarts is back sooner."""
 
 
+_FOLDER_PROBLEM = "storage."
+"""Begins the messages about a download folder that is away or can't be written."""
+
+
 class Candidate(NamedTuple):
     """A node as placement sees it.
 
@@ -303,7 +307,7 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
 def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
     """Return why a group waits for a keeper that has had its files; empty if it doesn't.
 
-    It waits while no keeper can work, because another node would have to download all files again.
+    It waits while no keeper can reach its download folder, because another node would have to download all files again.
     """
     if task.listing is None or task.spec.node or task.spec.tags:
         return ""
@@ -314,7 +318,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
             continue
         if not view.online:
             obstacle = message("waiting.keeper", node=view.member.name, status=f"absence.{view.member.absence}")
-        elif view.report and view.report.problem:
+        elif view.report and view.report.problem.startswith(_FOLDER_PROBLEM):
             problem = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
             obstacle = message("waiting.unavailable", reasons=[problem])
         else:
@@ -322,18 +326,6 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
         if copy.arrived_at:
             reason = reason or obstacle
     return reason
-
-
-def without_detours(task: Task, candidates: Collection[Candidate]) -> Collection[Candidate]:
-    """Return only the keepers that have had a group's files, if one of them can run it, even if that one is busy now.
-
-    Any other node would first have to copy the whole folder. After a failure, that may be the only way.
-    """
-    if task.listing is None or task.failures or task.spec.prefer_tags:
-        return candidates
-    requirements = requirements_of(task)
-    usable = (c for c in candidates if not c.unavailable_reason and c.matches(requirements))
-    return [c for c in usable if _distance(task, c) == 0] or candidates
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
@@ -377,7 +369,7 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
             message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
         return message("waiting.disk", size=format_size(task.size), nodes=available)
-    suitable = [c for c in with_space if stays_on(state, task, c, now)] or without_detours(task, with_space)
+    suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
     with_room = [c for c in suitable if c.accepts(task)]
     if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):
         return held

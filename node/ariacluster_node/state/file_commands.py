@@ -55,6 +55,7 @@ from ariacluster_node.state.file_locations import (
     has_duties,
     has_nothing_to_deliver,
     is_awaited,
+    is_awaited_in,
     is_delivered,
     may_drop,
     short_hash,
@@ -246,8 +247,8 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     if task.state is TaskState.COMPLETED:
         canceled = without_jobs(task, at)
     elif task.listing and task.state is TaskState.DELIVERING:
-        named = target_folders(task, folders_of(state.members))
-        copies = (_without_job(copy) if _is_added(task, copy, named) else copy for copy in task.copies)
+        folders = folders_of(state.members)
+        copies = (_without_job(copy) if _is_added(task, copy, folders) else copy for copy in task.copies)
         canceled = _after_delivery(state, _with_all(task, copies, at), at)
     else:
         return False
@@ -256,12 +257,13 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     return canceled != task
 
 
-def _is_added(group: Task, copy: Copy, named: list[str]) -> bool:
+def _is_added(group: Task, copy: Copy, folders: Folders) -> bool:
     """Return whether the copy's job comes from a later request: a copy, a move, or the link added for a further keeper."""
     if copy.job is CopyJob.USER:
         return True
-    is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and copy.folder not in named
-    return is_new_keeper and any(other.arrived_at for other in group.copies)
+    is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and is_awaited_in(copy, folders)
+    is_first_target = copy.folder in target_folders(group, folders)
+    return is_new_keeper and not is_first_target and any(other.arrived_at for other in group.copies)
 
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:

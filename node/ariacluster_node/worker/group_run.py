@@ -178,9 +178,12 @@ class GroupRun:
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
                         continue
                     await self._peers.take_lacking(index, lacking)
-                    for number, entry in lacking.items():
+                    # A file that has failed before comes last, because its refusal may hold all that follow.
+                    for number in sorted(lacking, key=failed_before.__contains__):
                         await self._open_files.acquire()
-                        downloads.create_task(self._download(number, entry, has_failed=number in failed_before))
+                        downloads.create_task(
+                            self._download(number, lacking[number], has_failed=number in failed_before)
+                        )
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         self._is_fetching = False

@@ -66,7 +66,7 @@ MUTATIONS = {
         "if False:",
         "the last copy was deleted",
         "add rest move arrival kill rest delete_kept_file wait",
-        seed=36,
+        seed=1,
     ),
     "all-pages-dropped": Mutation(
         CopyWork.drop,

@@ -381,3 +381,27 @@ async def test_server_that_allows_two_requests_at_a_time_costs_no_attempt(
     source.files = {f"{number}.bin": bytes(size) for number in range(8)}
     source.max_running, source.delay_s = 2, 0.3
     assert (await completed(a, await source.add(a)))["failures"] == []
+
+
+async def test_canceled_replacement_needs_a_new_request(cluster: Cluster, source: Source) -> None:
+    a = cluster.nodes[0]
+    original = dict(source.files)
+    group = await completed(a, await source.add(a))
+    source.files["001.bin"], source.held["001.bin"] = b"changed", 0
+    await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+    await ask(a, "POST", f"/tasks/{group['id']}/cancel")
+    source.held.clear()
+    assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["changes"]["changed"]["paths"] == ["001.bin"]
+    await completed(a, group)
+    assert files_in(source.on(a)) == original
+    await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+    await completed(a, group)
+    assert files_in(source.on(a)) == source.files
+
+
+async def test_file_that_is_always_throttled_comes_last(cluster: Cluster, source: Source) -> None:
+    a = cluster.nodes[0]
+    source.statuses = {"000.bin": [429]}
+    group = await source.add(a, options={"split": "1"})
+    await source.arrives(a, without={"000.bin"})
+    await delete(a, group)

@@ -18,7 +18,6 @@ from ariacluster_node.scheduler.placement import (
     explain,
     keeper_wait_reason,
     penalties,
-    without_detours,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, origins_of
@@ -265,19 +264,17 @@ def test_group_runs_where_the_least_has_to_be_delivered_although_that_node_is_bu
 
 @pytest.mark.parametrize(
     ("keeper", "waits"),
-    [(node("a"), False), (node("a", online=False), True), (node("a", problem="Its disk is away."), True)],
+    [
+        (node("a"), False),
+        (node("a", online=False), True),
+        (node("a", problem="storage.folder_replaced"), True),
+        (node("a", problem="Its data cap is used up."), False),
+    ],
 )
 def test_group_waits_while_its_only_keeper_cannot_work(keeper: Candidate, waits: bool) -> None:
     copies = (Copy(folder="a", job=CopyJob.DELIVERY, arrived_at=1),)
     group = msgspec.structs.replace(task(), spec=TaskSpec(urls=(), group=GroupSpec()), copies=copies)
     assert ("name-a" in keeper_wait_reason(group, [node("b").view, keeper.view])) is waits
-
-
-@pytest.mark.parametrize(("keeper", "ids"), [(node("a", load=100), ["a"]), (node("a", drain_until=0), ["a", "b"])])
-def test_group_stays_on_a_keeper_that_is_only_busy(keeper: Candidate, ids: list[str]) -> None:
-    copies = (Copy(folder="a", job=CopyJob.DELIVERY, arrived_at=1),)
-    group = msgspec.structs.replace(task(), spec=TaskSpec(urls=(), group=GroupSpec()), copies=copies)
-    assert [c.id for c in without_detours(group, [keeper, node("b")])] == ids
 
 
 def test_failures_penalize_a_node() -> None:
