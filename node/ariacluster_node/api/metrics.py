@@ -145,6 +145,8 @@ class NodeCollector(Collector):
         ):
             family = GaugeMetricFamily(f"ariacluster_node_{name}", help_text, labels=["node"])
             for node in nodes:
+                if name.startswith("disk_") and not node.disk_total:
+                    continue  # The space is unknown, and 0 would raise an alert.
                 family.add_metric([node.name], getattr(node, field) if field else node.status != "offline")
             yield family
 

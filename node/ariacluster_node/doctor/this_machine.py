@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import fcntl
 import os
-import shutil
 import stat
 import time
 from pathlib import Path
@@ -23,7 +22,9 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.storage.download_folder import SAVED_FILE, Marker
 from ariacluster_node.system import listening_sockets
+from ariacluster_node.system.disk_space import disk_space
 from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.status_report import UNKNOWN_FREE
 
 ARIA2 = "aria2c"
 
@@ -232,6 +233,8 @@ def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
             )
         ]
     space = f"{folder.path} has {format_size(folder.free)} free"
+    if folder.free == UNKNOWN_FREE:
+        space = f"{folder.path} is on a disk that doesn't report its free space"
     if not folder.exists:
         space += " and will be created at the first start"
     if folder.free < MIN_FREE:
@@ -294,7 +297,7 @@ def _inspect_folder(path: Path) -> Folder:
             exists=existing == path,
             is_folder=existing.is_dir(),
             writable=os.access(existing, os.R_OK | os.W_OK | os.X_OK),
-            free=shutil.disk_usage(existing).free,
+            free=disk_space(existing).free,
         )
     except OSError as error:
         return Folder(path=path, error=str(error.strerror or error))

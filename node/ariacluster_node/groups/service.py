@@ -39,6 +39,7 @@ from ariacluster_node.state.file_locations import Folders, folders_of, keeping_f
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.status_report import UNKNOWN_FREE
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
@@ -310,6 +311,8 @@ class Groups:
         old_keepers, added_bytes = self._old_keepers(plan), sum(files.total_bytes for files in plan.downloads)
         needs = []
         for node in holders_of(self._keepers(plan), plan.spec.copies, nodes):
+            if node.view.report and node.view.report.disk_free == UNKNOWN_FREE:
+                continue
             size = added_bytes if node.view.member.folder in old_keepers else plan.draft.files.total_bytes
             needs.append((max(0, node.free), size, node.view.member.name))
         if not needs:

@@ -15,7 +15,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Access, Hold, hold_reason, origins_of, with_cause
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, counts_tries
-from ariacluster_node.system.status_report import NodeView
+from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView
 
 PREFETCH_TASKS = 2
 """Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is
@@ -294,7 +294,8 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
     if c.view.report:
         if c.view.report.peak_speed:
             parts.append(message("placement.speed", speed=f"{format_size(c.view.report.peak_speed)}/s"))
-        parts.append(message("placement.disk", size=format_size(c.view.report.disk_free)))
+        if c.view.report.disk_free != UNKNOWN_FREE:
+            parts.append(message("placement.disk", size=format_size(c.view.report.disk_free)))
     wanted = task.spec.tags | task.spec.prefer_tags
     has = [f"{key}={value}" for key, value in sorted(wanted.items()) if member.tags.get(key) == value]
     if has:

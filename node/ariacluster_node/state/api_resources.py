@@ -175,7 +175,7 @@ def node_resource(
         used_slots=used,
         download_speed=report.download_speed if report and view.online else 0,
         upload_speed=report.upload_speed if report and view.online else 0,
-        disk_free=report.disk_free if report else 0,
+        disk_free=report.disk_free if report and report.disk_total else 0,
         disk_total=report.disk_total if report else 0,
         cpu_usage=report.cpu if report else 0.0,
         memory_usage=report.memory if report else 0.0,

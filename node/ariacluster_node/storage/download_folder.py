@@ -23,6 +23,7 @@ from ariacluster.domain.file_names import FOLDER_MARKER, STAGING
 from ariacluster.messages import message
 from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
 from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.disk_space import disk_space
 
 log = structlog.get_logger()
 
@@ -226,10 +227,10 @@ class DownloadFolder:
         try:
             self.make_staging()
             if not all(os.access(path, os.R_OK | os.W_OK | os.X_OK) for path in (self.root, self.staging)):
-                if os.statvfs(self.root).f_flag & os.ST_RDONLY:
+                if _is_read_only(self.root):
                     return message("health.folder_read_only", folder=str(self.root))
                 return message("health.folder_not_writable", folder=str(self.root))
-            if os.statvfs(self.root).f_bavail == 0:
+            if disk_space(self.root).free == 0:
                 return message("health.folder_full", folder=str(self.root))
         except Unavailable as error:
             return error.message
@@ -238,6 +239,13 @@ class DownloadFolder:
         except OSError as error:
             return message("health.folder_unusable", folder=str(self.root), error=error.strerror or str(error))
         return ""
+
+
+def _is_read_only(folder: Path) -> bool:
+    try:
+        return bool(os.statvfs(folder).f_flag & os.ST_RDONLY)
+    except OSError:
+        return False
 
 
 def _has_marker(place: Path, marker: str) -> bool:

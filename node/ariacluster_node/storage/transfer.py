@@ -23,6 +23,7 @@ from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
 from ariacluster_node.storage.safe_paths import open_regular, remove, sync_path
 from ariacluster_node.system.concurrency import SpeedMeter, Throttle
+from ariacluster_node.system.disk_space import disk_space
 
 log = structlog.get_logger()
 
@@ -313,8 +314,7 @@ class IncomingFiles:
         await in_thread("storage.cannot_write", self._check_room, needed)
 
     def _check_room(self, needed: int) -> None:
-        disk = os.statvfs(self._folder)
-        if needed and needed + self._min_free > disk.f_bavail * disk.f_frsize:
+        if needed and needed + self._min_free > disk_space(self._folder).free:
             raise Unavailable("storage.no_room", size=format_size(needed), reserve=format_size(self._min_free))
 
     async def write(self, number: int, offset: int, data: bytes) -> None:

@@ -15,10 +15,11 @@ import psutil
 
 from ariacluster.domain.member import MachineKind
 from ariacluster_node.system.clock import MachineClock
+from ariacluster_node.system.disk_space import disk_space
 
 
 class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
-    """The load of this machine. Disk sizes in bytes; `cpu` and `memory` in percent."""
+    """The load of this machine. The disk's numbers are those of `DiskSpace`; `cpu` and `memory` in percent."""
 
     disk_free: int
     disk_total: int
@@ -60,19 +61,10 @@ class LocalMachine:
         return await asyncio.to_thread(self._stats)
 
     def _stats(self) -> SystemStats:
-        free, total = self._disk()
+        free, total = disk_space(self._folder)
         with self._lock:
             cpu = self._cpu()
         return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=psutil.virtual_memory().percent)
-
-    def _disk(self) -> tuple[int, int]:
-        for folder in (self._folder, *self._folder.parents):
-            try:
-                usage = psutil.disk_usage(str(folder))
-            except OSError:
-                continue
-            return usage.free, usage.total
-        return 0, 0
 
     def _cpu(self) -> float:
         times = psutil.cpu_times()

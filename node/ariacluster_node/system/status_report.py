@@ -2,6 +2,9 @@
 
 import msgspec
 
+UNKNOWN_FREE = 2**52
+"""The free bytes of a disk that doesn't tell them. Every download fits, and only a failed write shows that it is full."""
+
 from ariacluster.domain.member import Member
 
 OFFLINE_AFTER_S = 5.0
@@ -43,6 +46,7 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     upload_speed: int = 0
     disk_free: int = 0
     disk_total: int = 0
+    """0 if the disk doesn't tell its size. `disk_free` is `UNKNOWN_FREE` then."""
     cpu: float = 0.0
     memory: float = 0.0
     uptime: float = 0.0

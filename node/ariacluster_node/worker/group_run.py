@@ -5,7 +5,6 @@ otherwise from its server.
 """
 
 import asyncio
-import shutil
 from dataclasses import dataclass
 
 import structlog
@@ -23,6 +22,7 @@ from ariacluster_node.state import retry
 from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.system.concurrency import WakeEvent, run_all
+from ariacluster_node.system.disk_space import disk_space
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held
 from ariacluster_node.worker.group_peers import GroupPeers, row_for
@@ -277,7 +277,7 @@ class GroupRun:
         if not part:
             return part
         incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
-        free = (await asyncio.to_thread(shutil.disk_usage, incoming)).free
+        free = (await asyncio.to_thread(disk_space, incoming)).free
         fitting = {}
         for number, file in part.items():
             size = len(file.content) if isinstance(file.content, bytes) else 0

@@ -10,6 +10,8 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.messages import to_text
 from ariacluster_node.storage.download_folder import SAVED_FILE
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system.machine import LocalMachine
+from ariacluster_node.system.status_report import UNKNOWN_FREE
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 
@@ -150,3 +152,22 @@ async def test_read_only_disk_is_reported(machine: Machine, monkeypatch: pytest.
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     monkeypatch.setattr(os, "statvfs", lambda path: ReadOnly if Path(path) == machine.root else real(path))
     assert "mounted read-only" in to_text(await folders.problem())
+
+
+@pytest.mark.parametrize("code", [errno.EAGAIN, errno.ENOSYS, errno.EIO, None])
+async def test_folder_with_unknown_free_space_is_usable(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, code: int | None
+) -> None:
+    real = os.statvfs
+
+    def statvfs(path: Path) -> os.statvfs_result:
+        if not Path(path).is_relative_to(machine.root):
+            return real(path)
+        if code is None:
+            return os.statvfs_result((512, 512, 0, 0, 0, 0, 0, 0, 0, 255))
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "statvfs", statvfs)
+    assert await machine.start().problem() == ""
+    stats = await LocalMachine(machine.root).stats()
+    assert (stats.disk_free, stats.disk_total) == (UNKNOWN_FREE, 0)

@@ -1,6 +1,7 @@
 """Machine statistics and addresses. The bounds are checked on the fake too."""
 
 import ipaddress
+import shutil
 import socket
 from pathlib import Path
 from typing import NamedTuple
@@ -33,11 +34,6 @@ class Address(NamedTuple):
     address: str
 
 
-class Usage(NamedTuple):
-    total: int
-    free: int
-
-
 class Link(NamedTuple):
     isup: bool
 
@@ -51,17 +47,9 @@ async def test_stats_are_within_bounds(kind: str, tmp_path: Path) -> None:
         assert 0 <= now.cpu <= 100 and 0 < now.memory < 100
 
 
-async def test_disk_is_found_even_if_the_folder_does_not_exist(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def usage(path: str) -> Usage:
-        if path != str(tmp_path):
-            raise FileNotFoundError(path)
-        return Usage(total=100, free=40)
-
-    monkeypatch.setattr(psutil, "disk_usage", usage)
+async def test_disk_is_found_even_if_the_folder_does_not_exist(tmp_path: Path) -> None:
     now = await LocalMachine(tmp_path / "not/yet").stats()
-    assert (now.disk_free, now.disk_total) == (40, 100)
-    now = await LocalMachine(tmp_path.parent / "elsewhere").stats()
-    assert (now.disk_free, now.disk_total) == (0, 0)
+    assert now.disk_total == shutil.disk_usage(tmp_path).total
 
 
 async def test_cpu_is_the_share_since_the_last_call(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

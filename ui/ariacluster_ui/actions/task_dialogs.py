@@ -335,10 +335,10 @@ def _node_field(layout: Layout, *current: str | None, needs_slot: bool) -> Field
         layout.toast(t("task.move.none"), tone="error")
         return None
     key = "task.move.free" if needs_slot else "task.copy.free"
-    options = [
-        (one.id, one.name, t(key, used=one.used_slots, n=one.total_slots, size=format_size(one.disk_free)))
-        for one in nodes
-    ]
+    options = []
+    for node in nodes:
+        free = format_size(node.disk_free) if node.disk_total else "?"
+        options.append((node.id, node.name, t(key, used=node.used_slots, n=node.total_slots, size=free)))
     return radio_field("node", t("task.move.to"), nodes[0].id, options)
 
 

@@ -1,0 +1,32 @@
+"""The free space of a disk. Some file systems can be written, but don't tell it."""
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+from ariacluster_node.system.status_report import UNKNOWN_FREE
+
+
+class DiskSpace(NamedTuple):
+    free: int = UNKNOWN_FREE
+    """Bytes that this user may still write. Don't show them unless `total` is known."""
+    total: int = 0
+    """The disk's size in bytes; 0 if it is unknown."""
+
+
+def disk_space(folder: Path) -> DiskSpace:
+    """Return the space on the disk of `folder`, or of its nearest parent if it is missing. Blocking.
+
+    It is unknown if `statvfs` fails, as on some SMB shares, or reports no blocks, which is the default of FUSE.
+    """
+    for path in (folder, *folder.parents):
+        try:
+            disk = os.statvfs(path)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError:
+            break
+        if total := disk.f_blocks * disk.f_frsize:
+            return DiskSpace(disk.f_bavail * disk.f_frsize, total)
+        break
+    return DiskSpace()
