@@ -501,7 +501,7 @@ class CopyKeeper:
                     del self._removed[task_id]
                 await self._remove(task_ids, max_bytes=BLOCK_BYTES)
             with suppress(AriaClusterError):
-                if self._may_work and self._replica.ready:
+                if self._may_work and self._replica.has_all_tasks:
                     await self._files.discard_abandoned(self._replica.state.members, self._has_ended)
 
     def _has_ended(self, task_id: str) -> bool:

@@ -52,13 +52,16 @@ class Standalone:
         self._local_node = local_node
         self._data_folder = data_folder
         self.changes: dict[str, LocalChange] = {}
-        self.is_loaded = False
         self._journal: Journal | None = None
         self._table: LocalTable | None = None
         self._unsaved: dict[str, None] = {}
         self._lock = asyncio.Lock()
         """Held while the changes are made, saved, copied or handed over."""
         self._wake = WakeEvent()
+
+    @property
+    def has_handed_over(self) -> bool:
+        return self._journal is not None and not self.changes and not self._replica.standalone
 
     @property
     def queue(self) -> PendingQueue:
@@ -85,7 +88,7 @@ class Standalone:
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
             try:
-                if had_leader and not replica.is_synced and self._may_hand_over(now() - since):
+                if had_leader and not self.has_handed_over and self._may_hand_over(now() - since):
                     await self._hand_over()
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
                     await self._begin()
@@ -208,9 +211,9 @@ class Standalone:
         assert self._local_node.membership is not None
         journal = Journal(self._data_folder.local_changes_path(self._local_node.membership.cluster_id))
         if self._journal is None or self._journal.path != journal.path:
-            self.is_loaded, self._table, self._unsaved = False, None, {}
+            self._journal, self._table, self._unsaved = None, None, {}
             self.changes = await asyncio.to_thread(journal.load)
-            self.is_loaded, self._journal = True, journal
+            self._journal = journal
 
     async def _save(self) -> None:
         """Write the changes that are not on disk yet. After an error, the next call tries them again."""

@@ -38,6 +38,7 @@ from ariacluster_node.state.commands import (
     required_version,
 )
 from ariacluster_node.state.failure_commands import with_verdict
+from ariacluster_node.state.mode import ALLOWED, Mode
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
@@ -94,8 +95,9 @@ _ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
 class Fallback(Protocol):
     """Keeps a node working without a leader; see the package `standalone`."""
 
-    is_loaded: bool
-    """Whether `changes` has those of earlier runs."""
+    @property
+    def has_handed_over(self) -> bool:
+        """Whether the cluster has all changes that this node has made alone, also those of earlier runs."""
 
     @property
     def changes(self) -> Collection[str]:
@@ -119,7 +121,8 @@ class Fallback(Protocol):
 class Replica:
     """This node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands.
 
-    While the node is `standalone`, `state` is a local copy with its own changes, and the log goes to `committed`.
+    `mode` says what the node may do with it. While the node is `standalone`, `state` is a local copy with its own changes,
+    and the log goes to `committed`.
     """
 
     def __init__(self, node_id: str, clock: Clock) -> None:
@@ -197,6 +200,58 @@ class Replica:
                 waiter.set_result(state.recent_proposals[proposal_id])
         self._notify(None)
 
+    # -- the mode -------------------------------------------------------------------------------------------------
+
+    @property
+    def mode(self) -> Mode:
+        if self._committed is not None:
+            return Mode.HANDING_OVER if self.has_leader else Mode.STANDALONE
+        status = self.status
+        if status is None or not status.ready or not self._has_handed_over:
+            return Mode.STARTING
+        return Mode.IN_CLUSTER if self.import_done else Mode.IMPORTING
+
+    @property
+    def standalone(self) -> bool:
+        """Whether `state` is this node's own copy."""
+        return ALLOWED[self.mode].decide_alone
+
+    @property
+    def ready(self) -> bool:
+        """Whether `state` is the replicated one, and has caught up with a leader since this node started."""
+        return ALLOWED[self.mode].speak_for_cluster
+
+    @property
+    def has_own_tasks(self) -> bool:
+        """Whether `state` has all tasks that this node works on."""
+        return ALLOWED[self.mode].work_on_own_tasks
+
+    @property
+    def has_all_tasks(self) -> bool:
+        """Whether `state` has all tasks of the cluster, except those that were added a moment ago."""
+        return ALLOWED[self.mode].trust_absence
+
+    @property
+    def stale(self) -> bool:
+        """Whether this copy may be outdated: there is no leader, or this node hasn't caught up."""
+        return not (self.has_all_tasks and self.has_leader and self.knows_time.is_set())
+
+    @property
+    def leads_tasks(self) -> bool:
+        """Whether this node is the active leader, and `state` has the cluster's tasks."""
+        return self.is_active_leader and self.ready
+
+    @property
+    def is_switching(self) -> bool:
+        """Whether this node is about to become standalone, or to hand its changes over."""
+        if self.fallback is None or self.status is None:
+            return False
+        return not self._has_handed_over if self.has_leader else not self.standalone
+
+    @property
+    def _has_handed_over(self) -> bool:
+        return self.fallback is None or self.fallback.has_handed_over
+
     # -- without a leader -----------------------------------------------------------------------------------------
 
     @property
@@ -210,25 +265,9 @@ class Replica:
         return self.exclusion == "join.removed"
 
     @property
-    def standalone(self) -> bool:
-        return self._committed is not None
-
-    @property
     def unsynced(self) -> Collection[str]:
         """The ids of the tasks that this node has added, changed or removed, and that the cluster doesn't know yet."""
         return self.fallback.changes if self.fallback else ()
-
-    @property
-    def is_synced(self) -> bool:
-        """Whether this node works on the replicated state, and has nothing to hand over."""
-        return self.fallback is None or (self.fallback.is_loaded and not self.standalone and not self.unsynced)
-
-    @property
-    def is_switching(self) -> bool:
-        """Whether this node is about to become standalone, or to hand its changes over."""
-        if self.fallback is None or self.status is None:
-            return False
-        return not (self.is_synced if self.has_leader else self.standalone)
 
     def decides_alone(self, task_id: str) -> bool:
         """Return whether this node is standalone, and the task is its own or known to be removed."""
@@ -314,26 +353,10 @@ class Replica:
         return status is not None and status.leader is not None
 
     @property
-    def ready(self) -> bool:
-        """Whether `state` is the replicated one, and has caught up with a leader since this node started."""
-        status = self.status
-        return status is not None and status.ready and self.is_synced
-
-    @property
-    def has_own_tasks(self) -> bool:
-        """Whether `state` has all tasks that this node works on."""
-        return self.standalone or (self.ready and self.import_done)
-
-    @property
     def is_active_leader(self) -> bool:
         """Whether this node may act for the cluster: it is the leader, is up to date, and no other node can be leader."""
         status = self.status
         return status is not None and status.is_leader and status.ready and self.consensus.holds_lease()
-
-    @property
-    def leads_tasks(self) -> bool:
-        """Whether this node is the active leader, and `state` has the cluster's tasks."""
-        return self.is_active_leader and self.is_synced
 
     def is_assigned_here(self, task: Task) -> bool:
         """Return whether this attempt of the task is still assigned to this node."""
@@ -349,13 +372,6 @@ class Replica:
         if not names:
             return "cluster.no_majority_some"
         return message("cluster.no_majority", nodes=names, n=len(names))
-
-    @property
-    def stale(self) -> bool:
-        """Whether this copy may be outdated: there is no leader, or this node hasn't caught up."""
-        status = self.status
-        is_caught_up = self.ready and self.import_done and self.knows_time.is_set()
-        return status is None or status.leader is None or not is_caught_up
 
     async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
         """Return once the state includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
@@ -409,9 +425,9 @@ class Replica:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _require_synced(self, deadline: float) -> None:
-        if not self.is_synced:
+        if not self._has_handed_over:
             await self._wait_for_switch(deadline)
-        if not self.is_synced:
+        if not self._has_handed_over:
             raise NotReady("cluster.not_current")
 
     async def _wait_for_time(self, timeout: float) -> None:

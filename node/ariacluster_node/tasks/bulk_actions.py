@@ -84,7 +84,7 @@ class BulkActions:
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
         freed_bytes = (await self._task_actions.stored_sizes(found)).total() if deletes else 0
         if request.dry_run:
-            for task_id in found if self._replica.standalone else ():
+            for task_id in found:
                 self._replica.check_own(task_id)
             return BulkResult(
                 done_count=len(found), refused_count=refused_count, done=found, refused=refused, freed_bytes=freed_bytes

@@ -126,7 +126,7 @@ class LocalhostLinks:
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
             # Tasks of this run may still be on their way into the state.
-            is_complete = self._replica.ready and self._replica.import_done
+            is_complete = self._replica.has_all_tasks
             removed = self._from_earlier_runs - self._replica.state.tasks.keys() if is_complete else set()
             permissions = {task: one for task, one in self._permissions.items() if task not in removed} | new
             try:

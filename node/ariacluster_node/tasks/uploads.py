@@ -198,10 +198,9 @@ class Documents:
         """Run until cancelled."""
         self._wake()
         while True:
-            is_ready = self._replica.ready and self._replica.import_done
-            await self._wake.wait(CHECK_INTERVAL_S if is_ready else READY_INTERVAL_S)
+            await self._wake.wait(CHECK_INTERVAL_S if self._replica.has_all_tasks else READY_INTERVAL_S)
             try:
-                if self._replica.ready and self._replica.import_done:
+                if self._replica.has_all_tasks:
                     await self._round()
             except AriaClusterError as error:
                 log.warning("document check postponed", reason=error.detail)
