@@ -55,6 +55,8 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """The `listed_at` of the latest sync that has asked for another version of a file."""
     has_secrets: bool = False
     """Its entries contain logins, tokens or secret headers, which a new proxy could read."""
+    replace_asked_at: int = 0
+    """The `listed_at` of the latest request with `replace`; see `Naming.replace_asked_at`."""
 
 
 def numbers_of_page(index: int) -> range:

@@ -29,6 +29,8 @@ class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     added_at: int = 0
     group_depth: int | None = None
     """For a group: the number of folders above its own. Deleting it removes the empty ones below them."""
+    replace_asked_at: int = 0
+    """For a group: it may replace the files that it inherits from groups that were added until then (ms since the epoch)."""
 
 
 def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -> Naming:
@@ -43,7 +45,7 @@ def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -
         spec.options.get("auto-file-renaming") != "false",
     )
     if task.listing:
-        return replace(naming, overwrites=overwrites, renames=False)
+        return replace(naming, overwrites=overwrites, renames=False, replace_asked_at=task.listing.replace_asked_at)
     # `addMetalink` makes a task of each file, and these share their folders.
     is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"
     return replace(

@@ -28,7 +28,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import BLOCK_BYTES, Source
-from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.manifests import Fate, Manifests
 from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
@@ -133,6 +133,7 @@ class CopyKeeper:
         self._arrivals: dict[str, tuple[Task, dict[str, float]]] = {}
         self._wake, self._wake_remover, self._wake_hasher = WakeEvent(), WakeEvent(), WakeEvent()
         replica.watch(self._on_applied)
+        files.look_up_tasks_with(self._fate_of)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -490,6 +491,12 @@ class CopyKeeper:
 
     # -- removed tasks --------------------------------------------------------------------------------------------
 
+    def _fate_of(self, task_id: str) -> Fate:
+        state = self._replica.state
+        if task_id in state.tasks:
+            return Fate.LISTED
+        return Fate.DELETED if task_id in self._tombstones or state.removed_ids.get(task_id) else Fate.GONE
+
     async def _obey_removals(self) -> None:
         while True:
             await self._wake_remover.wait(IDLE_INTERVAL_S)
@@ -525,7 +532,10 @@ class CopyKeeper:
 
     async def _remove_now(self, task_ids: list[str], max_bytes: float) -> None:
         """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
-        another cluster may share the folder. `max_bytes`: of one task that are read here."""
+        another cluster may share the folder. `max_bytes`: of one task that are read here.
+
+        A group whose files stay keeps its manifest, so that a later one with the same source can inherit them.
+        """
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
         incoming, done, staying = set(await self._files.incoming_tasks()), {}, set()
         for task_id in task_ids:
@@ -547,7 +557,12 @@ class CopyKeeper:
                     await self.work.drop_removed(self._arrivals[task_id][0], arrivals)
                 else:
                     staying.add(task_id)
-                done[task_id] = [] if with_data is None else [manifest.id for manifest in manifests]
+                if with_data is None:
+                    done[task_id] = []
+                    continue
+                for manifest in manifests:
+                    await self._files.release(manifest, is_deleted=task_id not in staying)
+                done[task_id] = [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
             except Exception as error:
                 self._pause(task_id, error)
                 is_new, self.undeleted[task_id] = (
@@ -556,6 +571,8 @@ class CopyKeeper:
                 )
                 if is_new:
                     await self.work.record(Kind.TASK_ERROR, self.undeleted[task_id])
+        if any(head.has_parts for head in heads):
+            await self._files.forget_gone_groups()
         await self._files.from_manifests(
             lambda manifests: manifests.forget((one for ids in done.values() for one in ids), retire=staying)
         )

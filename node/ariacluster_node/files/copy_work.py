@@ -23,7 +23,7 @@ from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.group_copy import GroupCopy, HasOriginal
-from ariacluster_node.files.group_transfer import TransferContext
+from ariacluster_node.files.group_transfer import TransferContext, head_of
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
 from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
@@ -395,6 +395,8 @@ class CopyWork:
                 if not arrivals.keys() >= set(kept):
                     raise
             await self.delete(task.id, task.result.manifest, proof, numbers)
+        if task.listing:
+            await self._files.release(head_of(task, copy.folder), is_deleted=True)
         await self._files.from_manifests(
             lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
         )

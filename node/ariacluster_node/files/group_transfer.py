@@ -17,6 +17,8 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.state.duplicates import normalize_url
+from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
@@ -103,7 +105,9 @@ def head_of(group: Task, folder: str) -> Manifest:
     copy = group.copy_in(folder)
     is_temporary = copy is None or copy.surplus
     naming = naming_of(group, is_destination=not is_temporary, is_temporary=is_temporary)
-    return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming)
+    # The link may contain a token, and other users may be able to read the manifest.
+    source = short_hash([normalize_url(url).rstrip("/") for url in group.spec.urls])
+    return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)
 
 
 class GroupTransfer:

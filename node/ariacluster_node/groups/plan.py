@@ -48,6 +48,7 @@ class Draft:
         self.listed_at = max(now, old.listed_at + 1)
         self.files = Tally()
         """The entries that are not dropped."""
+        self.replace_asked_at = old.replace_asked_at
         self._replaced_at = old.replaced_at
         self._has_secrets = False
         self._largest = (0, "")
@@ -107,6 +108,7 @@ class Draft:
             listed_at=self.listed_at,
             replaced_at=self._replaced_at,
             has_secrets=self._has_secrets,
+            replace_asked_at=self.replace_asked_at,
         )
 
     def close(self) -> None:
@@ -157,6 +159,10 @@ class Plan:
     unchanged_count: int = 0
     unverified_count: int = 0
     mixed_count: int = 0
+
+    def __post_init__(self) -> None:
+        if self.replaces:
+            self.draft.replace_asked_at = self.draft.listed_at
 
     @property
     def group(self) -> GroupSpec:

@@ -115,6 +115,8 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     """In a folder that a group only passes through: the path has a number, because another file has the name."""
     replaces: str = ""
     """In a group, while it is being published: the fingerprint of the file that it overwrites."""
+    written_by: str = ""
+    """For an inherited file: the id of the manifest that has published it, which its extended attribute still names."""
 
     @property
     def is_hashed(self) -> bool:

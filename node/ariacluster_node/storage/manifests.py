@@ -12,8 +12,9 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from enum import Enum
 from itertools import chain, count
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -104,6 +105,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     naming: Naming = Naming()
     numbers: tuple[int, ...] = ()
     """Makes it a part of a group's manifest, which has only the files with these numbers."""
+    source: int = 0
+    """For a group: a hash of its link. All named lists have the same."""
 
     @property
     def has_parts(self) -> bool:
@@ -120,12 +123,26 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         return zip(self.numbers or count(1), self.files, strict=False)
 
 
+class Fate(Enum):
+    """The state of a manifest's task, as far as its files are concerned."""
+
+    LISTED = "It is in the list."
+    GONE = "It was removed without its files, or this node has been reinstalled since."
+    DELETED = "It was removed with its files, whose deletion is due."
+
+
 class Owner(NamedTuple):
-    """The file that was published at a path last. `head`: its manifest without the files."""
+    """The file that was published at a path last."""
 
     head: Manifest
+    """Its manifest without the files."""
     number: int
     file: ManifestFile
+    fate: Fate
+
+    def is_left_to(self, heir: Manifest) -> bool:
+        """Return whether the heir inherits the file. A folder that a group only passes through must not take files along."""
+        return self.fate is Fate.GONE and heir.has_parts and heir.is_kept and self.head.source == heir.source
 
     def is_version_of(self, group: Manifest, name: str) -> bool:
         """Return whether it is a version of the group's file with this name, also if its row was removed or set aside."""
@@ -151,6 +168,8 @@ class Manifests:
         self._connection: sqlite3.Connection | None = None
         self._marker = self._journal = ""
         self._stamp = self._max_bytes = 0
+        self.fate_of: Callable[[str], Fate] = lambda _task_id: Fate.LISTED
+        """Looks a task up in the cluster's state. It is called in threads."""
 
     @contextmanager
     def current(self) -> Iterator[None]:
@@ -199,6 +218,11 @@ class Manifests:
         """Return the task and the id of every manifest."""
         return self._query("SELECT task, id FROM manifests WHERE task != ''")
 
+    def gone_groups(self) -> list[Manifest]:
+        """Return the manifests of the groups whose files wait for an heir, without their files."""
+        rows = self._query("SELECT task, data FROM manifests WHERE id = task")
+        return [_decode_head(data) for task_id, data in rows if self.fate_of(task_id) is Fate.GONE]
+
     def unhashed(self) -> list[tuple[str, str]]:
         """The same for those that this node has written last, and that lack digests."""
         return self._query(
@@ -227,12 +251,17 @@ class Manifests:
         rows = self._query(query, cursor, manifest_id, limit)
         return {number: _decode_file(data) for _, number, data in rows}, rows[-1][0] if rows else cursor
 
-    def files_of(self, manifest_id: str, numbers: int | Collection[int] = ALL_NUMBERS) -> dict[int, ManifestFile]:
-        """Return files by number, by default all. Those whose path has a later claim have none."""
+    def files_of(
+        self, manifest_id: str, numbers: int | Collection[int] = ALL_NUMBERS, *, with_removed: bool = False
+    ) -> dict[int, ManifestFile]:
+        """Return files by number, by default all. Those whose path has a later claim have none.
+
+        `with_removed`: also those that have left their group, which have no name.
+        """
         is_taken = "claim AND EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim)"
         files = {}
         for number, data, has_lost_path in self._select_files(f"number, data, {is_taken}", manifest_id, numbers):
-            if (file := _decode_file(data)).name:
+            if (file := _decode_file(data)).name or with_removed:
                 files[number] = replace(file, claim=0) if has_lost_path else file
         return files
 
@@ -240,17 +269,22 @@ class Manifests:
         return next(iter(self.owners_of(path)), None)
 
     def owners_of(self, path: str) -> list[Owner]:
-        """Return the files with the latest claim to the path. Those that are borrowed or retired come last."""
+        """Return the files with the latest claim to the path. The one that was written there comes first."""
         rows = self._query(
             "SELECT m.data, number, f.data FROM files f JOIN manifests m USING (id) "
             "WHERE path IN (?, ?) AND claim ORDER BY claim DESC",
             path,
             path.lower(),
         )
-        owners = (Owner(_decode_head(head), number, _decode_file(file)) for head, number, file in rows)
+        owners = []
+        for head_data, number, file_data in rows:
+            head = _decode_head(head_data)
+            owners.append(
+                Owner(head, number, _decode_file(file_data), self.fate_of(head.task) if head.task else Fate.GONE)
+            )
         found = [owner for owner in owners if owner.file.path == path or owner.head.ignores_case]
         latest = (owner for owner in found if owner.file.claim == found[0].file.claim)
-        return sorted(latest, key=lambda owner: (not owner.head.task, owner.file.is_borrowed))
+        return sorted(latest, key=lambda owner: (owner.file.is_borrowed, owner.fate is not Fate.LISTED))
 
     def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
         """Change fields of a file in the index only, unless it is no longer as it was `seen`."""
@@ -306,6 +340,22 @@ class Manifests:
                 new = replace(old, id=winner.manifest, attempt=winner.attempt, files=files, former_id=old.id)
                 self.save([replace(new, downloader="")])
                 self.forget([old.id])
+
+    def hand_over(self, head: Manifest, *, is_deleted: bool) -> None:
+        """Give the files of a manifest that goes to the groups that have borrowed them. If its files stay on the user's
+        request, only an heir gets them."""
+        query = (
+            "SELECT DISTINCT f.path FROM files f JOIN files o ON o.path = f.path AND o.claim = f.claim AND o.id != f.id "
+            "WHERE f.id = ? AND f.claim AND f.number BETWEEN ? AND ?"
+        )
+        for page in self.pages(head.id):
+            with self.current():
+                changed: dict[Manifest, dict[int, ManifestFile]] = {}
+                for (path,) in self._query(query, head.id, page.start, page.stop - 1):
+                    for borrower in _after_hand_over(head, self.owners_of(path), self.next_stamp(), is_deleted):
+                        changed.setdefault(borrower.head, {})[borrower.number] = borrower.file
+                for group, files in changed.items():
+                    self.save_part(group, files)
 
     def forget(self, manifest_ids: Iterable[str], retire: Container[str] = ()) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there.
@@ -517,6 +567,24 @@ class Manifests:
         )
         self._query("DELETE FROM manifests WHERE task = '' AND writer = ?", self._node)
         self._read_journals()
+
+
+def _after_hand_over(head: Manifest, owners: list[Owner], claim: int, is_deleted: bool) -> list[Owner]:
+    """Return the borrowers of one of the manifest's files with their new rows; none if none of them gets the file."""
+    if not owners or owners[0].head.id != head.id or owners[0].file.is_borrowed:
+        return []
+    writer = owners[0]
+    borrowers = [owner for owner in owners[1:] if owner.head.has_parts and owner.fate is Fate.LISTED]
+    heir = next((owner for owner in borrowers if is_deleted or writer.is_left_to(owner.head)), None)
+    if heir is None:
+        return []
+    changed = []
+    for owner in borrowers:
+        file = replace(owner.file, claim=claim)
+        if owner is heir:
+            file = replace(file, is_borrowed=False, written_by=writer.file.written_by or head.id)
+        changed.append(owner._replace(file=file))
+    return changed
 
 
 def _as_json(ids: Iterable[str | int]) -> str:

@@ -20,8 +20,15 @@ from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
 from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile, NewFile
-from ariacluster_node.storage.manifests import Manifest, Manifests
-from ariacluster_node.storage.publisher import Publisher, attempt, checked, local_paths, move_to_free_name
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
+from ariacluster_node.storage.publisher import (
+    Publisher,
+    attempt,
+    checked,
+    is_used_by_others,
+    local_paths,
+    move_to_free_name,
+)
 from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     has_owner,
@@ -137,7 +144,8 @@ class PartPublisher:
         row, target = file.row, f"{self._root}/{file.row.path}"
         if not os.path.lexists(target):
             return row
-        owner = self._manifests.owner_of(row.path)
+        owners = self._manifests.owners_of(row.path)
+        owner = owners[0] if owners else None
         is_own = owner is not None and owner.is_version_of(head, row.name)
         if status := self._find_identical(file):
             found = replace(row, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
@@ -145,14 +153,17 @@ class PartPublisher:
                 return found  # Another attempt in this folder was faster.
             if owner is None or not is_unchanged(status, owner.file.size, owner.file.modified):
                 return replace(found, is_borrowed=True)
-            # A keeper inherits the files of a removed task. A folder that the files only pass through must not take them along.
-            if head.is_kept and not (owner.head.task or owner.file.is_borrowed):
+            # The new claim also keeps a deletion that is due from taking the file away.
+            is_vacant = owner.fate is Fate.DELETED or owner.is_left_to(head) or (is_own and not owner.head.task)
+            if is_vacant and not (owner.file.is_borrowed or is_used_by_others(head, owners)):
                 return replace(row, replaces=found.fingerprint)
             return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
         if old and old.replaces and old.replaces == fingerprint_of(os.lstat(target)):
             return replace(row, replaces=old.replaces)  # A crash has interrupted its replacement.
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
             return replace(row, replaces=replaces)
+        if not os.path.lexists(target):  # A deletion that was due has just freed the name.
+            return row
         if head.is_kept or row.is_displaced:
             raise Unavailable(OTHER_CONTENT, path=row.path)
         # The file only passes through this folder, so any name will do.

@@ -22,7 +22,7 @@ from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, por
 from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable, unavailable
 from ariacluster_node.storage.interface import ManifestFile
-from ariacluster_node.storage.manifests import Manifest, Manifests, Move, without_claims
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Move, Owner, without_claims
 from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     is_unchanged,
@@ -216,23 +216,21 @@ class Publisher:
 
     def replaceable(self, path: str, manifest: Manifest, own_name: str = "") -> str:
         """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
-        check has found it, see `StoredFiles.check_in_the_way`. A file of a group also replaces its older version, which has
-        its `own_name`."""
-        naming = manifest.naming
-        may_replace = (naming.overwrites or own_name) and os.path.lexists(self._root / path)
-        if not may_replace or (owner := self._manifests.owner_of(path)) is None:
-            return ""
-        head, _, file = owner
-        is_late = not manifest.downloader and head.naming.added_at > manifest.naming.added_at
-        # Another attempt of the same task may be the one that has completed it, so its files stay.
-        is_allowed = head.task != manifest.task and naming.overwrites and not is_late
-        if file.is_doubted or not (is_allowed or owner.is_version_of(manifest, own_name)):
-            return ""
-        with suppress(FileNotFoundError, NotADirectoryError):
-            status = os.lstat(self._root / path)
-            if fingerprint_of(status) == file.fingerprint and is_unchanged(status, file.size, file.modified):
-                return file.fingerprint
+        check has found it, see `StoredFiles.check_in_the_way`. `own_name`: that of a group's file."""
+        owners = self._manifests.owners_of(path) if os.path.lexists(self._root / path) else []
+        if owners and _may_replace(manifest, own_name, owners) and self.is_as_written(owners[0].file):
+            return owners[0].file.fingerprint
         return ""
+
+    def is_as_written(self, file: ManifestFile) -> bool:
+        """Return whether this program has written the file, and nobody has touched it since its last check."""
+        if file.is_borrowed or file.is_doubted:
+            return False
+        try:
+            status = os.lstat(self._root / file.path)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return fingerprint_of(status) == file.fingerprint and is_unchanged(status, file.size, file.modified)
 
     def _overwrite(self, source: Path, move: Move) -> bool:
         """Replace the target, unless it has changed since the plan, which may be from before a crash."""
@@ -306,6 +304,28 @@ class Publisher:
         if path != wanted and not naming.renames:
             raise Unavailable(NAME_TAKEN, path=wanted)
         return path
+
+
+def _may_replace(manifest: Manifest, own_name: str, owners: Sequence[Owner]) -> bool:
+    """Return whether a file of the manifest may take the place of an unchanged one with these owners."""
+    writer, naming = owners[0], manifest.naming
+    if writer.is_version_of(manifest, own_name):
+        return True
+    if writer.head.task == manifest.task:  # Another attempt of the task may be the one that has completed it.
+        return False
+    is_late = not manifest.downloader and writer.head.naming.added_at > naming.added_at
+    if naming.overwrites and not is_late:
+        return True
+    if is_used_by_others(manifest, owners):
+        return False
+    if writer.fate is Fate.DELETED:
+        return True
+    return writer.is_left_to(manifest) and writer.head.naming.added_at < naming.replace_asked_at
+
+
+def is_used_by_others(manifest: Manifest, owners: Sequence[Owner]) -> bool:
+    """Return whether another task in the list has the file with these owners."""
+    return any(owner.fate is Fate.LISTED and owner.head.task != manifest.task for owner in owners)
 
 
 def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Unavailable:

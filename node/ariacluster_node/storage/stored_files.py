@@ -40,9 +40,9 @@ from ariacluster_node.storage.interface import (
     Rows,
     RowsRequest,
 )
-from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
+from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
 from ariacluster_node.storage.parts import PartPublisher, digest_of_small
-from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher
+from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
     DATA,
     fingerprint_of,
@@ -69,6 +69,9 @@ BLOCKS_PER_STEP = 4
 
 CHECKED_AT_ONCE_BYTES = 64 << 20
 """A larger file with another fingerprint but its old time is sent without waiting, and each block is checked on its way."""
+
+ROWS_PER_SAMPLE = 100
+"""Files that are looked at in one step to find out whether any is left. Usually, the first one is."""
 
 _INCOMING = "copies"
 """Below a staging folder: one folder for each task whose files arrive from other nodes."""
@@ -190,6 +193,10 @@ class StoredFiles:
             return True
         return False
 
+    def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
+        """Set `Manifests.fate_of`."""
+        self._manifests.fate_of = fate_of
+
     async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
         """Run the query in a thread."""
         return await _read(query, self._manifests)
@@ -264,7 +271,7 @@ class StoredFiles:
 
         def find_unsure() -> list[tuple[str, int]]:
             paths, unsure = [f"{dir}/{name}" if dir else name for name in names], []
-            for head, number, entry in filter(None, map(self._manifests.owner_of, {*paths, *portable_paths(paths)})):
+            for head, number, entry, _ in filter(None, map(self._manifests.owner_of, {*paths, *portable_paths(paths)})):
                 with suppress(NotFound, Conflict), closing(self._open(entry)) as file:
                     if not file.is_trusted:
                         unsure.append((head.id, number))
@@ -514,19 +521,18 @@ class StoredFiles:
         if (manifest := self._manifests.get(manifest_id)) is None:
             return []
         kept = []
-        for number, entry in self._manifests.files_of(manifest_id, numbers).items():
+        for number, entry in self._manifests.files_of(manifest_id, numbers, with_removed=proof is None).items():
             if proof and time.time() > proof.valid_until:
                 raise NotReady("file_error.old_proof")
             # Under the lock, this node publishes nothing at the path between the check and the deletion.
             with self._manifests.current():
-                if entry.is_borrowed or self._is_lent(manifest, entry, proof):
+                if not entry.path or entry.is_borrowed or self._is_lent(manifest, entry, proof):
                     continue
                 try:
-                    with closing(self.open_now(manifest_id, number)) as file:
-                        if has_other_owner(file.descriptor, manifest.id, manifest.former_id):
-                            continue
-                        if not self._unlink(file, proof):
-                            kept.append(entry.path)
+                    if not entry.name:
+                        self._delete_left_over(manifest, entry.path)
+                    elif not self._delete_file(manifest, number, proof):
+                        kept.append(entry.path)
                 except Conflict:
                     kept.append(entry.path)
                 except NotFound:
@@ -539,10 +545,27 @@ class StoredFiles:
             emptied.add(_Emptied(PurePosixPath(entry.path).parent, manifest.dir, manifest.naming.group_depth))
         return kept
 
+    def _delete_file(self, manifest: Manifest, number: int, proof: Proof | None) -> bool:
+        """Return False if the file stays, although it is the manifest's."""
+        with closing(self.open_now(manifest.id, number)) as file:
+            if has_other_owner(file.descriptor, manifest.id, manifest.former_id, file.entry.written_by):
+                return True
+            return self._unlink(file, proof)
+
+    def _delete_left_over(self, group: Manifest, path: str) -> None:
+        """Delete a file that the group no longer lists, if it has written or inherited it, and nobody has touched it."""
+        owners = self._manifests.owners_of(path)
+        if not owners or is_used_by_others(group, owners):
+            return
+        writer = owners[0]
+        if (writer.head.id == group.id or writer.is_left_to(group)) and self._publisher.is_as_written(writer.file):
+            with suppress(FileNotFoundError, NotFound, NotReady):
+                self._unlink_unchanged(path, writer.file.fingerprint)
+
     def _is_lent(self, manifest: Manifest, entry: ManifestFile, proof: Proof | None) -> bool:
         """Return whether a manifest that stays has borrowed the file. Without `proof`, all those of its own task go."""
-        borrowers = (one.head.task for one in self._manifests.owners_of(entry.path) if one.file.is_borrowed)
-        return any(task and (proof or task != manifest.task) for task in borrowers)
+        borrowers = (owner for owner in self._manifests.owners_of(entry.path) if owner.file.is_borrowed)
+        return any(owner.fate is Fate.LISTED and (proof or owner.head.task != manifest.task) for owner in borrowers)
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
         entry = file.entry
@@ -697,10 +720,32 @@ class StoredFiles:
 
     async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
         """Publish files of a group by number, and return the errors of single ones. Raises `Unavailable` if the disk fails."""
-        replaced = files if head.naming.overwrites else await _read(self._manifests.files_of, head.id, files)
+        may_replace_others = head.naming.overwrites or await self._has_predecessor(head)
+        replaced = files if may_replace_others else await _read(self._manifests.files_of, head.id, files)
         if replaced:
             await self.check_in_the_way(head.dir, [files[number].row.name for number in replaced])
         return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
+
+    async def _has_predecessor(self, head: Manifest) -> bool:
+        return any(gone.source == head.source for gone in await _read(self._manifests.gone_groups))
+
+    async def release(self, head: Manifest, *, is_deleted: bool) -> None:
+        """End a task's part in this folder; see `Manifests.hand_over`."""
+        await _read(lambda: self._manifests.hand_over(head, is_deleted=is_deleted))
+
+    async def forget_gone_groups(self) -> None:
+        """Forget the groups that are gone and have no file left to inherit, so that their records don't pile up."""
+        for head in await _read(self._manifests.gone_groups):
+            if not await _read(self._has_files, head.id):
+                await _read(self._manifests.forget, [head.id])
+
+    def _has_files(self, manifest_id: str) -> bool:
+        """Return whether a file of the manifest still has its path, or may have it on a disk that is away."""
+        for first in range(1, self._manifests.last_number(manifest_id) + 1, ROWS_PER_SAMPLE):
+            files, faults, _ = self._look(manifest_id, numbers=range(first, first + ROWS_PER_SAMPLE))
+            if any(not isinstance(faults.get(number), NotFound) for number in files):
+                return True
+        return False
 
     async def change_rows(
         self, head: Manifest, numbers: Collection[int], change: Callable[[int, ManifestFile | None], ManifestFile]

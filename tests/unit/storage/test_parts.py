@@ -30,6 +30,12 @@ SECOND: Files = {1: ("a", b"ONE"), 2: ("sub/b", b"longer")}
 async def publish(folders: LocalDownloadStorage, files: Files, group: str = A, changed_at: int = 0) -> dict[int, str]:
     """Publish a part in the folder `set` of a keeper, and return the codes of its errors."""
     head = Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0))
+    return await publish_as(folders, head, files, changed_at)
+
+
+async def publish_as(
+    folders: LocalDownloadStorage, head: Manifest, files: Files, changed_at: int = 0
+) -> dict[int, str]:
     part = {
         number: NewFile(ManifestFile(name=f"set/{name}", size=len(data), modified=0, changed_at=changed_at), data)
         for number, (name, data) in files.items()

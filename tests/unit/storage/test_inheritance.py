@@ -1,0 +1,108 @@
+"""A group inherits the unchanged files of an earlier one with the same source, once that is gone."""
+
+from collections import defaultdict
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.name_conflicts import Naming
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
+from ariacluster_node.storage.parts import as_removed
+from ariacluster_node.storage.staging import LocalDownloadStorage
+
+from .steps import A, B, below, edit, faults, write
+from .test_manifests import forget
+from .test_parts import FIRST, SECOND, on_disk, publish_as
+
+Fates = dict[str, Fate]
+
+OLD = Manifest(id=A, task=A, source=1, naming=Naming(renames=False, group_depth=0, added_at=10))
+HEIR = replace(OLD, id=B, task=B, naming=replace(OLD.naming, added_at=20))
+REPLACING = replace(HEIR, naming=replace(HEIR.naming, replace_asked_at=20))
+STRANGER = replace(REPLACING, source=2)
+PASSING = replace(REPLACING, naming=replace(REPLACING.naming, renames=True))
+
+
+@pytest.fixture
+async def fates(folders: LocalDownloadStorage) -> Fates:
+    """The fates by task id, after the group `OLD` has published its files."""
+    made: Fates = defaultdict(lambda: Fate.LISTED)
+    folders.files.look_up_tasks_with(made.__getitem__)
+    await publish_as(folders, OLD, FIRST)
+    return made
+
+
+@pytest.mark.parametrize(("head", "inherits"), [(HEIR, True), (STRANGER, False), (PASSING, False)])
+@pytest.mark.parametrize("is_gone_first", [True, False])
+async def test_only_a_keeper_with_the_same_source_inherits(
+    folders: LocalDownloadStorage, fates: Fates, head: Manifest, inherits: bool, is_gone_first: bool
+) -> None:
+    fates[A] = Fate.GONE if is_gone_first else Fate.LISTED
+    await publish_as(folders, head, FIRST)
+    fates[A] = Fate.GONE
+    await folders.files.release(OLD, is_deleted=False)
+    assert await faults(folders, B) == {}
+    await folders.files.delete(B)
+    assert below(folders.root) == ({} if inherits else on_disk(FIRST))
+
+
+@pytest.mark.parametrize(("head", "replaces"), [(REPLACING, True), (HEIR, False), (STRANGER, False), (PASSING, False)])
+async def test_older_version_is_replaced_only_on_request_and_never_after_an_edit(
+    folders: LocalDownloadStorage, fates: Fates, head: Manifest, replaces: bool
+) -> None:
+    fates[A] = Fate.GONE
+    edit(folders.root / "set/a", b"x")
+    (folders.root / "set/sub/b").chmod(0o600)
+    await publish_as(folders, head, SECOND)
+    assert (folders.root / "set/a").read_bytes() == b"xne"
+    assert (folders.root / "set/sub/b").read_bytes() == (b"longer" if replaces else b"two")
+
+
+@pytest.mark.parametrize("files", [FIRST, SECOND])
+async def test_deletion_that_is_due_neither_blocks_nor_takes_new_files(
+    folders: LocalDownloadStorage, fates: Fates, files: dict[int, tuple[str, bytes]]
+) -> None:
+    fates[A] = Fate.DELETED
+    assert await publish_as(folders, HEIR, files) == {}
+    await folders.files.delete(A)
+    await forget(folders, A)
+    assert (below(folders.root), await faults(folders, B)) == (on_disk(files), {})
+    await folders.files.delete(B)
+    assert below(folders.root) == {}
+
+
+async def test_file_of_two_groups_goes_with_the_last(folders: LocalDownloadStorage, fates: Fates) -> None:
+    await publish_as(folders, STRANGER, FIRST)
+    fates[A] = Fate.DELETED
+    await folders.files.delete(A)
+    await folders.files.release(OLD, is_deleted=True)
+    await forget(folders, A)
+    assert (below(folders.root), await faults(folders, B)) == (on_disk(FIRST), {})
+    await folders.files.delete(B)
+    assert below(folders.root) == {}
+
+
+async def test_identical_file_of_the_user_is_not_replaced_later(folders: LocalDownloadStorage) -> None:
+    write(folders.root, {"set/a": b"one"})
+    await publish_as(folders, REPLACING, FIRST)
+    await publish_as(folders, REPLACING, SECOND, changed_at=1)
+    assert below(folders.root) == on_disk(SECOND) | {"set/a": b"one"}
+
+
+@pytest.mark.usefixtures("fates")
+async def test_files_that_have_left_a_group_are_deleted_with_it_unless_edited(folders: LocalDownloadStorage) -> None:
+    await folders.files.change_rows(OLD, [1, 2], as_removed)
+    edit(folders.root / "set/a", b"x")
+    await folders.files.delete(A)
+    assert below(folders.root) == {"set/a": b"xne"}
+
+
+async def test_gone_group_is_forgotten_with_its_last_file(folders: LocalDownloadStorage, fates: Fates) -> None:
+    fates[A] = Fate.GONE
+    await publish_as(folders, HEIR, {1: FIRST[1]})
+    await folders.files.forget_gone_groups()
+    assert len(await folders.files.from_manifests(Manifests.gone_groups)) == 1
+    (folders.root / "set/sub/b").unlink()
+    await folders.files.forget_gone_groups()
+    assert await folders.files.from_manifests(Manifests.gone_groups) == []
+    assert await faults(folders, B) == {}
