@@ -61,7 +61,7 @@ class Standalone:
 
     @property
     def has_handed_over(self) -> bool:
-        return self._journal is not None and not self.changes and not self._replica.standalone
+        return self._journal is not None and not self.changes
 
     @property
     def queue(self) -> PendingQueue:
@@ -88,7 +88,7 @@ class Standalone:
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
             try:
-                if had_leader and not self.has_handed_over and self._may_hand_over(now() - since):
+                if had_leader and (replica.standalone or self.changes) and self._may_hand_over(now() - since):
                     await self._hand_over()
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
                     await self._begin()

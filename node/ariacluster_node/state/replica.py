@@ -250,7 +250,7 @@ class Replica:
 
     @property
     def _has_handed_over(self) -> bool:
-        return self.fallback is None or self.fallback.has_handed_over
+        return self.fallback is None or (self.fallback.has_handed_over and self._committed is None)
 
     # -- without a leader -----------------------------------------------------------------------------------------
 
