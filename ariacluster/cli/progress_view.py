@@ -2,10 +2,11 @@
 
 import asyncio
 import os
+import shlex
 import shutil
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 
 from rich.cells import cell_len
@@ -337,10 +338,14 @@ def print_result(output: Output, result: TaskResource | dict[str, str]) -> None:
 
 
 async def watch_tasks(
-    invocation: Invocation, client: NodeClient, tasks: list[TaskResource], document: Document = list
+    invocation: Invocation,
+    client: NodeClient,
+    tasks: list[TaskResource],
+    document: Document = list,
+    targets: Mapping[str, str] | None = None,
 ) -> int:
-    """Follow `tasks` until they finish and return the exit code."""
-    return await _watch(invocation, client, Watch(client, tasks), document)
+    """Follow `tasks` until they finish and return the exit code. `targets`: see `Watch`."""
+    return await _watch(invocation, client, Watch(client, tasks, targets=targets), document)
 
 
 async def watch_all(invocation: Invocation, client: NodeClient) -> int:
@@ -364,6 +369,12 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch, docum
         if TEMPORARY_NODE not in os.environ:
             output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
+    for task in watch.tasks.values():
+        if task.id not in watch.gone and (missed := sorted(watch.missed_nodes(task))):
+            copy = f"ariacluster task copy {task.id} --to {shlex.quote(missed[0])}"
+            output.say(
+                f"{plain(task.name)} is completed, but not on {plain(' or '.join(missed))}. To get it there: {copy}"
+            )
     if output.format == "json":
         output.document(document(list(watch.tasks.values())))
     return ExitCode.FAILED if watch.failed else ExitCode.DONE

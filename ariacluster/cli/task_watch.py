@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from types import TracebackType
 from typing import Protocol
@@ -12,7 +12,7 @@ from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.messages import to_text
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import NodeResource, TaskResource
 
 POLL_INTERVAL_S = 0.5
 """Seconds between two requests."""
@@ -46,6 +46,22 @@ def _has_failed(task: TaskResource) -> bool:
     return task.status in FINAL_STATES
 
 
+def nodes_named(deliver_to: str, nodes: Iterable[NodeResource]) -> set[str]:
+    """Return the names of the nodes that a value of `deliver_to` means."""
+    key, is_tag, value = deliver_to.partition("=")
+    if is_tag:
+        return {node.name for node in nodes if node.tags.get(key) == value}
+    return {node.name for node in nodes if deliver_to in ("all", node.id, node.name)}
+
+
+def has_arrived(task: TaskResource, nodes: Collection[str]) -> bool:
+    """Return whether the files of a completed task have reached one of the nodes with these names."""
+    # A program may take the files away as soon as they are there, which shows as damage.
+    holders = {place.node.name for place in (*task.locations, *task.damaged) if not place.surplus}
+    receivers = {transfer.node.name for transfer in task.transfers}
+    return any(node in holders and node not in receivers for node in nodes)
+
+
 def milestone(task: TaskResource) -> tuple[object, ...]:
     """Return the parts of a task whose changes are worth a line: state, node, attempt, and what its files wait for."""
     obstacles = [(one.node, one.reason) for one in task.transfers if one.reason]
@@ -75,10 +91,20 @@ class Watch:
     """The tasks being followed: given ones, or with `everything` all unfinished ones.
 
     Paused tasks are only followed if they were given: they may stay paused forever.
+    `targets`: by task id, the `deliver_to` of the user's own request. A task may be completed for others before that.
     """
 
-    def __init__(self, client: NodeClient, tasks: Iterable[TaskResource] = (), *, everything: bool = False) -> None:
+    def __init__(
+        self,
+        client: NodeClient,
+        tasks: Iterable[TaskResource] = (),
+        *,
+        everything: bool = False,
+        targets: Mapping[str, str] | None = None,
+    ) -> None:
         self._client = client
+        self._targets = targets or {}
+        self._nodes: list[NodeResource] = []
         self._first_url = client.url
         self._everything = everything
         self._reported: dict[str, tuple[object, ...]] = {}
@@ -96,14 +122,22 @@ class Watch:
 
     @property
     def failed(self) -> bool:
-        """Whether any task failed, was canceled or was removed, or can't get the copies that it should have."""
-        return bool(self.gone) or any(map(_has_failed, self.tasks.values()))
+        """Whether any task failed, was canceled or was removed, or can't get its copies or reach its target."""
+        return bool(self.gone) or any(_has_failed(task) or self.missed_nodes(task) for task in self.tasks.values())
+
+    def missed_nodes(self, task: TaskResource) -> set[str]:
+        """Return the names of the nodes that the user has asked for, if the task is completed and none has its files."""
+        if task.id not in self._targets or task.status != TaskState.COMPLETED:
+            return set()
+        if task.result and not task.result.file_count:  # a dry run
+            return set()
+        wanted = nodes_named(self._targets[task.id], self._nodes)
+        return set() if has_arrived(task, wanted) else wanted
 
     async def refresh(self) -> tuple[list[TaskResource], list[TaskResource]]:
         """Request the tasks once; return those that changed and those that were removed."""
         if not self._urls:
-            with suppress(AriaClusterError):
-                self._urls.extend(node_urls(self._client.url, await self._client.nodes()))
+            await self._find_nodes()
         if self._unreported:
             seen, self._unreported = self._unreported, []
             return self.changes(seen), []
@@ -116,6 +150,8 @@ class Watch:
         seen.extend(found.values())
         if self._client.is_stale and not await self._runs_alone([*seen, *self.unfinished]):
             wanted.clear()  # tasks that this node doesn't know may still exist
+            # It may also have missed a sync, and show the group as completed.
+            seen = [task for task in seen if task.updated_at >= self.tasks.get(task.id, task).updated_at]
             self.use_next_node()
         removed = []
         for task_id in wanted - found.keys():
@@ -128,6 +164,15 @@ class Watch:
             self._misses.pop(task.id, None)
             self.gone.discard(task.id)
         return self.changes(seen), removed
+
+    async def _find_nodes(self) -> None:
+        try:
+            self._nodes = await self._client.nodes()
+        except AriaClusterError:
+            if self._targets:  # Without the nodes, nobody can tell whether the files have arrived.
+                raise
+        else:
+            self._urls.extend(node_urls(self._client.url, self._nodes))
 
     async def _runs_alone(self, tasks: list[TaskResource]) -> bool:
         """Return whether the node works on one of the tasks without a leader. No other node knows more about it then."""
@@ -144,6 +189,8 @@ class Watch:
             self._client.switch_to(self._urls[0])
 
     def is_done(self, task: TaskResource) -> bool:
+        if any(transfer.node.name in self.missed_nodes(task) for transfer in task.transfers):
+            return False  # The target is asleep or full, and gets the files later.
         return is_finished(task) or (self._everything and task.status == TaskState.PAUSED)
 
     def changes(self, seen: list[TaskResource]) -> list[TaskResource]:

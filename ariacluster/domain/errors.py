@@ -127,7 +127,7 @@ class Unavailable(AriaClusterError):
 
 
 class NotReady(Unavailable):
-    code, title = "not_ready", "The node is still starting"
+    code, title = "not_ready", "The node can't do this right now"
 
 
 class ClusterMerging(Unavailable):

@@ -119,6 +119,8 @@ class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskResource
     created: bool = False
+    target: str | None = None
+    """The nodes that the request wants the files on, as in `deliver_to`. None for a sync."""
     new_keepers: list[str] = []
     """The names of the nodes that the request has added to the keepers of an existing group."""
     space_problem: str = ""

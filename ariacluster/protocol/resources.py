@@ -185,7 +185,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     that all copies take. `damaged`: copies with missing or changed files. `transfers`: the nodes that are to get the files.
     `delivering`: files are on their way to a node that is reachable, for a delivery, a copy or a repair. `source`: the task
     whose file this one copies over the LAN, if the server confirms that it is up to date. `can_retry_copies`: the files are
-    gone, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or move is pending.
+    gone or out of reach, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or
+    move is pending.
 
     `deliver_to_name`: `deliver_to` for people, with the name of a node instead of its id.
     `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.

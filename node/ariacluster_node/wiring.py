@@ -258,7 +258,7 @@ class Wiring:
             settings,
             before_first_cluster=self.home_networks.record_first,
         )
-        self.standalone = Standalone(replica, self.local_node, adapters.data_folder)
+        self.standalone = Standalone(replica, self.local_node, adapters.data_folder, clock)
         self.cluster_merge = ClusterMerge(
             self.local_node,
             replica,

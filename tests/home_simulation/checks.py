@@ -91,7 +91,10 @@ class Checks:
         """Judge the start of a download, which has found this many pieces."""
         self._home.note(f"downloads {task} from piece {pieces}")
         owners = self._owners.get(task, set()) - {None}
-        if machine.id not in owners and self.submitted[task] is not machine:
+        known = machine.running.wiring.replica.committed.tasks.get(task)
+        was_waiting = known is not None and known.state is TaskState.PENDING and known.data_node is None
+        may_start = self.submitted[task] is machine or (was_waiting and machine.kind == "server")
+        if machine.id not in owners and not may_start:
             self._home.fail(f"a minority has taken over {task}")
         if owners <= {machine.id} and pieces < self.pieces.get((machine.id, task), 0) and not self._may(task, "remove"):
             self._home.fail(f"{task} has lost its bytes")

@@ -5,7 +5,8 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.standalone.local_changes import LocalTable, _local_commands, _with_sync, hand_over_commands
+from ariacluster_node.standalone import ownership
+from ariacluster_node.standalone.local_changes import _local_commands, _with_sync, hand_over_commands
 from ariacluster_node.standalone.service import Standalone
 from ariacluster_node.state import cluster_commands, keepers
 from ariacluster_node.worker.worker import Worker
@@ -49,7 +50,7 @@ MUTATIONS = {
         Standalone.apply, "await self._save()", "pass", "download is lost", "sl cut:b wait add:b add:b crash:b"
     ),
     "own-tasks-only": Mutation(
-        LocalTable.is_own,
+        ownership.belongs_to,
         "return ",
         "return True or ",
         "a minority has taken over",

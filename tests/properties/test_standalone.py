@@ -1,5 +1,6 @@
 """Whatever a standalone node and its cluster do meanwhile, the hand-over loses neither side's work."""
 
+from collections.abc import Mapping
 from unittest import mock
 
 import msgspec
@@ -10,6 +11,7 @@ from ariacluster_node.standalone import local_changes
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Refusal
+from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.invariants import check
@@ -47,23 +49,42 @@ def rows(state: ClusterState) -> dict[str, Task]:
     return {row.id: msgspec.structs.replace(row, seq=0, handed_over=0) for row in state.tasks.values()}
 
 
+def is_for_me(task: Task, cluster: ClusterState) -> bool:
+    me = cluster.record_of(ME)
+    runs_here = me.id == task.node or task.spec.node in me.references
+    return bool(runs_here or task.copy_in(me.folder) or targets(task.spec.deliver_to, [me]))
+
+
+def shared_tasks(changes: dict[str, LocalChange]) -> set[str]:
+    """Return the changed tasks that have copies in other folders. `unit/standalone` has the rules for their hand-over."""
+    return {task for task, change in changes.items() if any(copy.folder != ME.folder for copy in change.base.copies)}
+
+
+def without(rows: Mapping[str, object], tasks: set[str]) -> dict[str, object]:
+    return {task: row for task, row in rows.items() if task not in tasks}
+
+
 @given(histories, histories)
 @settings(max_examples=50)
 def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own: list[Step]) -> None:
     [cluster] = apart(common, [])
     before = rows(cluster)
     table = work_alone(cluster, own)
-    foreign = {task for task, row in before.items() if ME.id != row.node and row.spec.node not in (ME.id, ME.name)}
-    assert foreign.isdisjoint(table.changes)
+    for task in before.keys() & table.changes.keys():
+        row, change = before[task], table.changes[task]
+        is_synced = row.listing is not None and change.has_run_control
+        assert is_synced or is_for_me(row, cluster)
     pending = [table.state.tasks[task] for task in table.state.by_state[TaskState.PENDING].values()]
-    assert len(table.queue) == sum(map(table.is_own, pending))
+    assert len(table.queue) == sum(map(table.runs, pending))
 
     saved = msgspec.msgpack.decode(msgspec.msgpack.encode(table.changes), type=dict[str, LocalChange])
     restarted = LocalTable(through_a_snapshot(cluster), ME, saved)
     assert (rows(restarted.state), restarted.state.removed_ids) == (rows(table.state), table.state.removed_ids)
+    shared = shared_tasks(saved)
     for name in ("first", "repeated after a lost answer"):
         hand_over(saved, cluster, name)
-        assert (rows(cluster), cluster.removed_ids) == (rows(table.state), table.state.removed_ids)
+        assert without(rows(cluster), shared) == without(rows(table.state), shared)
+        assert without(cluster.removed_ids, shared) == without(table.state.removed_ids, shared)
 
 
 @given(histories, histories, histories)

@@ -7,7 +7,7 @@ import re
 import sys
 import zlib
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -71,6 +71,8 @@ class Added(NamedTuple):
 
     tasks: list[TaskResource]
     code: int
+    targets: Mapping[str, str] = {}
+    """By task id: where the request wants the files, for groups and duplicates. Those may be completed for others first."""
 
 
 def add_to(app: typer.Typer) -> None:
@@ -286,12 +288,12 @@ async def add(
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
-        added = Added([*groups.tasks, *added.tasks], added.code or groups.code)
+        added = Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
         if choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
             output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
         if watch and added.tasks:
-            return await watch_tasks(invocation, client, added.tasks) or added.code
+            return await watch_tasks(invocation, client, added.tasks, targets=added.targets) or added.code
     if dry_run and not output.for_people:
         output.document(groups.previews)
     elif output.format == "json":
@@ -325,6 +327,7 @@ async def submit(
         return await _submit_one(client, requests[0], output, verbose=verbose, accept_duplicates=accept_duplicates)
     report = _SubmitReport(output, len(requests), verbose=verbose)
     tasks: list[TaskResource] = []
+    targets: dict[str, str] = {}
     count = 0
     with report:
         for batch in batches(requests):
@@ -332,7 +335,7 @@ async def submit(
                 response = await client.submit_all([item.task for item in batch])
             except AriaClusterError as error:
                 report.interrupted(error, count, batch)
-                return Added(tasks, exit_code(error))
+                return Added(tasks, exit_code(error), targets)
             ids = [item.id for item in response.results if item.id is not None]
             known = [one.problem.task for one in response.results if one.problem and one.problem.task]
             existing = await client.tasks_by_id(known) if known and any(item.task.deliver_to for item in batch) else {}
@@ -345,6 +348,7 @@ async def submit(
                         and (accept_duplicates or _is_delivered(item.task, existing.get(refusal.task)))
                     ):
                         ids.append(refusal.task)
+                        targets |= _target_of(item.task, refusal.task)
                     else:
                         report.refused(refusal, item)
             count += len(ids)
@@ -355,7 +359,12 @@ async def submit(
                 report.added(added)
             report.advance(len(batch))
     report.finish(count)
-    return Added(tasks, ExitCode.FAILED if report.refusals else ExitCode.DONE)
+    return Added(tasks, ExitCode.FAILED if report.refusals else ExitCode.DONE, targets)
+
+
+def _target_of(request: TaskCreate, task_id: str) -> dict[str, str]:
+    """Return the entry of `Added.targets` for a request that the existing task with this id stands in for."""
+    return {task_id: request.deliver_to} if request.deliver_to else {}
 
 
 def batches(requests: Sequence[TaskRequest]) -> Iterator[Sequence[TaskRequest]]:
@@ -384,10 +393,10 @@ async def _submit_one(
             output.note(
                 f"This download is already in the list ({task.id}). Its number of copies is now: {task.copies}."
             )
-            return Added([task], ExitCode.DONE)
+            return Added([task], ExitCode.DONE, _target_of(item.task, task.id))
         if accept_duplicates and isinstance(error, Duplicate) and error.task:
             output.note("This download is already in the list.")
-            return Added([await client.task(error.task)], ExitCode.DONE)
+            return Added([await client.task(error.task)], ExitCode.DONE, _target_of(item.task, error.task))
         if (
             item.task.deliver_to
             and isinstance(error, Duplicate)

@@ -38,6 +38,8 @@ class GroupAdder:
     dry_run: bool
     verbose: bool
     tasks: list[TaskResource] = field(default_factory=list)
+    targets: dict[str, str] = field(default_factory=dict)
+    """By task id: where the request wants the files, as in `deliver_to`."""
     previews: list[GroupPreview] = field(default_factory=list)
     code: int = ExitCode.DONE
 
@@ -122,6 +124,8 @@ class GroupAdder:
             await self._report_preview(client, request, result)
             return
         self.tasks.append(result.task)
+        if result.target:
+            self.targets[result.task.id] = result.target
         if output.for_people and not result.created:
             output.lines(change_lines(result.changes, replace=request.replace, new_keepers=result.new_keepers))
         if self.verbose and output.for_people:

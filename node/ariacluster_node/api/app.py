@@ -30,6 +30,7 @@ from ariacluster_node.api.responses import error_response, share_error_page
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.security import GUARD, RequestGuard
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
+from ariacluster_node.state.replica import Mode
 from ariacluster_node.system.concurrency import thread_slot
 
 log = structlog.get_logger()
@@ -90,8 +91,9 @@ async def catch_up_middleware(request: web.Request, handler: Handler) -> web.Str
     except (NotFound, Conflict):
         if not request.get(STALE_READ) or request.app[SERVICES].replica.decides_alone(request.match_info.get("id", "")):
             raise
-    if not await request.app[SERVICES].replica.try_sync():
-        raise NotReady("cluster.not_current")
+    replica = request.app[SERVICES].replica
+    if not await replica.try_sync():
+        raise NotReady("cluster.cut_off" if replica.mode is Mode.STANDALONE else "cluster.not_current")
     return await handler(request)
 
 

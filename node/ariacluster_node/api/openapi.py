@@ -55,7 +55,8 @@ DESCRIPTION = """One download queue for all machines of a LAN. Every node answer
 
 Sizes are in bytes, speeds in bytes per second, times in UTC (RFC 3339). Errors are problem documents (RFC 9457): `code` for
 programs, `detail` for people, and `field` if one is invalid. Bodies are JSON. Unknown fields and parameters are rejected.
-A 2xx response to a write means that a majority of the voting nodes has the change on disk.
+A 2xx response to a write means that a majority of the voting nodes has the change on disk. A node without a leader has
+it only on its own disk: it answers 202 for a new download, and sets `unsynced` in a task that it has changed.
 
 In a locked cluster, send `Authorization: Bearer TOKEN`. Each request names the scope that it needs;
 `admin` includes `downloads`."""

@@ -207,7 +207,7 @@ class CopyWork:
         if manifest is None:
             await self._clear_other_attempts(self._current(task.id))
         # This node may have been cut off, and the task removed or its job given to another node of this folder.
-        await self._replica.sync()
+        await self._replica.confirm(task.id)
         task = await self._still_wanted(task, fetched, is_new=manifest is None)
         assert task.result is not None
         self._unpublished[task.id] = fetched

@@ -158,7 +158,7 @@ class GroupCopy:
     async def _check_result(self) -> None:
         """Raise `NotReady` if the result is outdated, because its senders may then have older files than this folder."""
         if self._group.result:
-            await self._replica.sync()
+            await self._replica.confirm(self._group.id)
             current = self._replica.state.tasks.get(self._group.id)
             if current is None or current.result is None or current.attempt != self._group.attempt:
                 raise NotReady("file_error.outdated")

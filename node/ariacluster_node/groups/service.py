@@ -35,7 +35,7 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_commands import request_of
-from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders
+from ariacluster_node.state.file_locations import Folders, folders_of, is_wanted_in, keeping_folders, named_folders
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -114,7 +114,9 @@ class Groups:
             await (self._commit_sync if plan.known else self._commit_new)(plan, paused=request.defaults.paused)
         self._previews.pop(plan.listing_id, None)
         task = self.task_actions.show(plan.id)
-        return GroupResult(task=task, created=plan.known is None, new_keepers=new_keepers, changes=plan.changes())
+        return GroupResult(
+            task=task, created=plan.known is None, target=plan.target, new_keepers=new_keepers, changes=plan.changes()
+        )
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
         """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""
@@ -145,7 +147,9 @@ class Groups:
     async def _planned(self, request: GroupCreate, by_owner: bool, tree: Tree | None = None) -> AsyncIterator[Plan]:
         requested = self._validate(request)
         spec = with_defaults(requested, self.replica.state)
-        known, target = self._choose(spec, spec.deliver_to or spec.node or self._default_target())
+        groups = self._groups_like(spec)
+        target = requested.deliver_to or self._implied_target(spec, groups)
+        known = self._choose(spec, groups, target)
         with closing(Draft((known and known.listing) or StoredListing(), self.clock.now())) as draft:
             plan = Plan(
                 id=known.id if known else token_hex(8),
@@ -221,20 +225,25 @@ class Groups:
         spec = self.submissions.validate(replace(defaults, url=link, out=request.name))
         return replace(self.credentials.decrypt(spec), group=group)
 
-    def _choose(self, spec: TaskSpec, target: str) -> tuple[Task | None, str]:
-        """Return the group that a request synchronizes, None if it needs one of its own, and the target of the request."""
-        groups, folders = self._groups_like(spec), self._folders
-        if groups and self.replica.standalone:
-            me = self.replica.state.record_of(self.local_node.member)
-            groups = [group for group in groups if me.folder in keeping_folders(group, folders)]
-            # Only the cluster can give a group further keepers.
-            return next(iter(groups), None), me.id
+    def _implied_target(self, spec: TaskSpec, groups: list[Task]) -> str:
+        """Return the target of a request that names none. `groups`: those with its link."""
+        copies = (group.copy_in(self.replica.folder) for group in groups)
+        is_passing_through = any(copy and copy.surplus for copy in copies)
+        if groups and self.replica.standalone and not is_passing_through:
+            return self.replica.node_id  # The cluster has the folder, so a user who adds it on a trip needs it here.
+        return spec.deliver_to or spec.node or self._default_target()
+
+    def _choose(self, spec: TaskSpec, groups: list[Task], target: str) -> Task | None:
+        """Return the one of `groups` that a request synchronizes; None if it needs one of its own."""
+        folders = self._folders
         targets = set(named_folders(target, folders))
         kept = (group for group in groups if not targets.isdisjoint(keeping_folders(group, folders)))
         # A removed node may come back, and a download of the current files must not replace those that it has kept.
-        present = (group for group in groups if not _has_lost_its_keepers(group, folders))
-        alike = (group for group in present if _has_same_selection(group.spec, spec))
-        return next(kept, None) or next(alike, None), target
+        sources = [group for group in groups if not _has_lost_its_keepers(group, folders)]
+        if self.replica.standalone:  # The files of other nodes are out of reach.
+            sources = [group for group in sources if group.copy_in(self.replica.folder)]
+        alike = (group for group in sources if _has_same_selection(group.spec, spec))
+        return next(kept, None) or next(alike, None)
 
     def _groups_like(self, spec: TaskSpec) -> list[Task]:
         """Return the groups with this link, and with this user, name and `dir` if they are given; the oldest first."""
@@ -335,7 +344,7 @@ class Groups:
         """Run the group again if that has a purpose. Otherwise, only edit it."""
         assert plan.known is not None
         target = plan.target if self._new_keepers(plan) else None
-        must_run = bool(target) or plan.changes_files or plan.known.state in INACTIVE
+        must_run = bool(target) or plan.changes_files or plan.known.state in INACTIVE or self._is_cut_off(plan.known)
         if must_run:
             plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
         # A user may have edited the group while it was listed.
@@ -350,6 +359,11 @@ class Groups:
             await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
+
+    def _is_cut_off(self, group: Task) -> bool:
+        """Return whether this node has no leader, and waits for files of the group from other nodes."""
+        is_waiting = is_wanted_in(group, self.replica.folder, self._folders)
+        return self.replica.standalone and is_waiting and group.assigned_to != self.replica.node_id
 
     async def _stored(self, plan: Plan, spec: TaskSpec) -> TaskSpec:
         """Return the spec for the log, and permit its link if that leads to this machine."""

@@ -1,6 +1,7 @@
 """Switch a node to its own copy of the state while it has no leader, and back once the cluster has its changes."""
 
 import asyncio
+import secrets
 from functools import partial
 from itertools import islice
 
@@ -13,14 +14,16 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.journal import Journal
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
+from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
 from ariacluster_node.state.credential_encryption import reencrypt_task
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
+from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, until_next
 from ariacluster_node.system.node_info import Membership
 
 log = structlog.get_logger()
@@ -35,6 +38,9 @@ downloads away at once."""
 POLL_INTERVAL_S = 0.1
 """Seconds between checks while a switch is due."""
 
+REACH_INTERVAL_S = 1.0
+"""Seconds between two checks of which members a standalone node reaches."""
+
 IDLE_INTERVAL_S = 3600.0
 
 TASKS_PER_STEP = 200
@@ -47,7 +53,8 @@ MAX_ROW_BYTES = 30 * 1024
 class Standalone:
     """The `Fallback` of a replica."""
 
-    def __init__(self, replica: Replica, local_node: LocalNode, data_folder: DataFolder) -> None:
+    def __init__(self, replica: Replica, local_node: LocalNode, data_folder: DataFolder, clock: Clock) -> None:
+        self._clock = clock
         self._replica = replica
         self._local_node = local_node
         self._data_folder = data_folder
@@ -55,6 +62,8 @@ class Standalone:
         self._journal: Journal | None = None
         self._table: LocalTable | None = None
         self._unsaved: dict[str, None] = {}
+        self._silent_since: dict[str, float] = {}
+        """By the id of each member that has not answered since this node lost its leader: since when, in loop time."""
         self._lock = asyncio.Lock()
         """Held while the changes are made, saved, copied or handed over."""
         self._wake = WakeEvent()
@@ -70,6 +79,9 @@ class Standalone:
 
     def is_own(self, task: Task) -> bool:
         return self._table is not None and self._table.is_own(task)
+
+    def runs(self, task: Task) -> bool:
+        return self._table is not None and self._table.runs(task)
 
     def follow(self) -> None:
         if self._table is not None:
@@ -88,6 +100,7 @@ class Standalone:
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
             try:
+                await self._review()
                 if had_leader and (replica.standalone or self.changes) and self._may_hand_over(now() - since):
                     await self._hand_over()
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
@@ -95,7 +108,12 @@ class Standalone:
             except AriaClusterError as error:
                 (log.debug if error.detail == last_error else log.warning)("hand-over delayed", reason=error.detail)
                 last_error = error.detail
-            await self._wake.wait(POLL_INTERVAL_S if replica.is_switching else IDLE_INTERVAL_S)
+            await self._wake.wait(self._pause())
+
+    def _pause(self) -> float:
+        if self._replica.is_switching:
+            return POLL_INTERVAL_S
+        return until_next(REACH_INTERVAL_S) if self._replica.standalone else IDLE_INTERVAL_S
 
     async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
         async with self._lock:
@@ -104,8 +122,7 @@ class Standalone:
             if self._table is None or not replica.standalone or replica.status is None:
                 return None
             applied = self._table.apply(proposal, Refusal(NoQuorum.code, replica.needs_cluster()))
-            self._unsaved |= {task.id: None for change in applied.changes if (task := change.after or change.before)}
-            replica.notify_local(applied)
+            self._announce(applied)
             try:
                 await self._save()
             except Unavailable as error:
@@ -151,7 +168,48 @@ class Standalone:
                 self._table = table
                 self.follow()
                 self._replica.use_local(table.state)
+                self._wake()
                 log.info("working without a leader", unsynced_tasks=len(self.changes))
+
+    async def _review(self) -> None:
+        """If this node reaches other members than before, find its tasks anew, and take over those of lost nodes."""
+        reach, table = self._reach(), self._table
+        if table is None or not self._replica.standalone or reach == table.reach:
+            return
+        async with self._lock:
+            table.reach = reach
+            self.follow()
+            review = await finish_in_thread(table.review)
+            proposal = Proposal(id=secrets.token_hex(8), at=self._clock.now(), node=self._replica.node_id, commands=())
+            self._announce(table.carry_out(review, proposal)._replace(members_changed=True))
+            if review.abandoned:
+                log.info("downloads taken over without a leader", tasks=len(review.abandoned))
+            await self._save()
+
+    def _reach(self) -> Reach | None:
+        """Return which members answer and which are lost; None if there is a leader, which decides that."""
+        replica, now = self._replica, asyncio.get_running_loop().time()
+        if replica.has_leader or replica.status is None:
+            self._silent_since = {}
+            return None
+        others = (replica.state.members | replica.committed.members).keys() - {replica.node_id}
+        connected = frozenset(filter(replica.consensus.is_connected, others))
+        self._silent_since = {node: self._silent_since.get(node, now) for node in others - connected}
+        timeout = replica.state.settings.node_timeout
+        if timeout is None:
+            timeout = self._local_node.member.node_timeout
+        known = self._table.reach.lost_since if self._table and self._table.reach else {}
+        lost_since = {}
+        for node, since in self._silent_since.items():
+            recorded = replica.committed.members[node].lost_since if node in replica.committed.members else 0
+            if recorded or now - since >= timeout:
+                lost_since[node] = recorded or known.get(node) or self._clock.now() - round(1000 * (now - since))
+        return Reach(connected, lost_since)
+
+    def _announce(self, applied: ApplyResult) -> None:
+        """Tell the services about local changes, and have the next `_save` write them."""
+        self._unsaved |= {task.id: None for change in applied.changes if (task := change.after or change.before)}
+        self._replica.notify_local(applied)
 
     async def _copy_state(self) -> ClusterState:
         """Copy the replicated state, with the tasks of a merge that is not finished."""

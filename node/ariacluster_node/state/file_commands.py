@@ -200,12 +200,12 @@ def _with(task: Task, copy: Copy, at: int) -> Task:
 
 
 def _with_all(task: Task, copies: Iterable[Copy], at: int) -> Task:
-    """Return the task with these copies, except those that have neither files nor a job."""
+    """Return the task with these copies, except those that have neither files nor a job, and aren't left out."""
     known = {copy.folder: copy for copy in task.copies}
     kept = [
         copy if copy == known.get(copy.folder) else replace(copy, changed_at=at)
         for copy in copies
-        if copy.job or copy.state is not CopyState.WANTED
+        if copy.job or copy.left_out or copy.state is not CopyState.WANTED
     ]
     kept.sort(key=lambda copy: (_BEST_FIRST.index(copy.state), copy.surplus, not copy.delivered))
     return replace(task, copies=tuple(kept))

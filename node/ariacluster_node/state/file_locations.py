@@ -128,6 +128,24 @@ def is_awaited_in(copy: Copy, folders: Folders) -> bool:
     return bool(copy.job) and copy.folder in folders and folders[copy.folder].takes_files
 
 
+def is_wanted_in(task: Task, folder: str, folders: Folders) -> bool:
+    """Return whether the folder waits for files of the task."""
+    copy = task.copy_in(folder)
+    if copy is not None and copy.job:
+        return True
+    is_undelivered = task.result is None or (task.delivery_due and not (copy and copy.delivered))
+    return task.listing is None and is_undelivered and folder in target_folders(task, folders)
+
+
+def other_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
+    """Return the other folders that keep the files of a task."""
+    if task.listing:
+        keepers = [copy.folder for copy in task.copies if not copy.surplus]
+    else:
+        keepers = [copy.folder for copy in task.copies if not copy.surplus and copy.state in HAS_FILES]
+    return [keeper for keeper in keepers if keeper != folder and keeper in folders]
+
+
 def is_delivered(task: Task, folders: Folders) -> bool:
     """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now.
     The targets of a group are its keepers."""

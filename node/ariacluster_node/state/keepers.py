@@ -38,7 +38,7 @@ def with_keepers(group: Task, added: Collection[str]) -> Task:
     copies = {copy.folder: replace(copy, replaces="") if copy.replaces in added else copy for copy in group.copies}
     for folder in added:
         copy = copies.get(folder) or Copy(folder=folder, state=CopyState.PARTIAL)
-        copies[folder] = replace(copy, job=CopyJob.DELIVERY, surplus=False)
+        copies[folder] = replace(copy, job=CopyJob.DELIVERY, surplus=False, left_out=False)
     return replace(group, copies=tuple(copies.values()))
 
 
@@ -76,6 +76,8 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
             partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
             partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "")
+        else:
+            partial = replace(partial, left_out=copy.left_out)
         copies.append(partial)
     return replace(
         group,

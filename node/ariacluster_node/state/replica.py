@@ -4,7 +4,8 @@ import asyncio
 import secrets
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextvars import ContextVar
-from typing import Protocol
+from enum import Enum, auto
+from typing import NamedTuple, Protocol
 
 import structlog
 
@@ -38,7 +39,6 @@ from ariacluster_node.state.commands import (
     required_version,
 )
 from ariacluster_node.state.failure_commands import with_verdict
-from ariacluster_node.state.mode import ALLOWED, Mode
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
@@ -92,6 +92,43 @@ MAX_IN_FLIGHT = 8
 _ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
 
 
+class Mode(Enum):
+    """How a node's copy of the state relates to the log of its cluster."""
+
+    STARTING = auto()
+    """It has yet to catch up with a leader, or it lacks changes that the node has made alone before its restart."""
+    IMPORTING = auto()
+    """It has caught up, but lacks the tasks that the node brings from its previous cluster."""
+    IN_CLUSTER = auto()
+    """It follows the log. This includes the seconds of an election."""
+    STANDALONE = auto()
+    """There is no leader, and the node works on a copy of its own."""
+    HANDING_OVER = auto()
+    """A leader is back, and the node proposes the changes of that copy."""
+
+
+class Allowed(NamedTuple):
+    """The things that a node may do in one mode."""
+
+    decide_alone: bool
+    """Change its own tasks without the log. It refuses other changes."""
+    speak_for_cluster: bool
+    """Report that it is ready, admit a cluster, and assign tasks if it is the leader."""
+    work_on_own_tasks: bool
+    """Download, copy and delete their files. With a part of its tasks, it would delete the partial files of the others."""
+    trust_absence: bool
+    """Conclude that a task doesn't exist because the state lacks it, and delete its documents."""
+
+
+ALLOWED = {
+    Mode.STARTING: Allowed(decide_alone=False, speak_for_cluster=False, work_on_own_tasks=False, trust_absence=False),
+    Mode.IMPORTING: Allowed(decide_alone=False, speak_for_cluster=True, work_on_own_tasks=False, trust_absence=False),
+    Mode.IN_CLUSTER: Allowed(decide_alone=False, speak_for_cluster=True, work_on_own_tasks=True, trust_absence=True),
+    Mode.STANDALONE: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
+    Mode.HANDING_OVER: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
+}
+
+
 class Fallback(Protocol):
     """Keeps a node working without a leader; see the package `standalone`."""
 
@@ -108,7 +145,10 @@ class Fallback(Protocol):
         """This node's own pending tasks, while it is standalone."""
 
     def is_own(self, task: Task) -> bool:
-        """Return whether this node is standalone, and may change and run the task."""
+        """Return whether this node is standalone, and may change the task."""
+
+    def runs(self, task: Task) -> bool:
+        """Return whether this node is standalone, and runs the task whenever it is pending."""
 
     def follow(self) -> None:
         """Bring the local state up to date with the replicated one, except for its tasks."""
@@ -276,6 +316,13 @@ class Replica:
         task = self.state.tasks.get(task_id)
         return self.fallback.is_own(task) if task else task_id in self.state.removed_ids
 
+    def runs_alone(self, task_id: str) -> bool:
+        """Like `decides_alone`, but not for a task that another node runs for this one."""
+        task = self.state.tasks.get(task_id)
+        return self.decides_alone(task_id) and (
+            task is None or (self.fallback is not None and self.fallback.runs(task))
+        )
+
     def check_own(self, task_id: str) -> None:
         """Raise `NoQuorum` if a change of this task needs the cluster. Its state here may be outdated, so it must not be the
         reason for a refusal."""
@@ -358,6 +405,12 @@ class Replica:
         status = self.status
         return status is not None and status.is_leader and status.ready and self.consensus.holds_lease()
 
+    @property
+    def folder(self) -> str:
+        """The id of this node's download folder, as `state` has it."""
+        member = self.state.members.get(self.node_id)
+        return member.folder if member else self.node_id
+
     def is_assigned_here(self, task: Task) -> bool:
         """Return whether this attempt of the task is still assigned to this node."""
         current = self.state.tasks.get(task.id)
@@ -387,6 +440,12 @@ class Replica:
                 raise NoQuorum("cluster.outdated") from None
             raise error
         await self._require_synced(deadline)
+
+    async def confirm(self, task_id: str) -> None:
+        """Return once this node may act on the task as `state` has it: it has caught up, or it decides about the task alone.
+        Raises the errors of `sync`."""
+        if not self.decides_alone(task_id):
+            await self.sync()
 
     async def try_sync(self, *, timeout: float = TRY_SYNC_TIMEOUT) -> bool:
         """Like `sync`, but return False instead of raising an error, and soon."""

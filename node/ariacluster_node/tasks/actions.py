@@ -10,7 +10,7 @@ from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import Conflict, InvalidTransition, NoQuorum, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of, spec_hash
-from ariacluster.messages import message
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.time_zones import to_datetime
@@ -21,10 +21,12 @@ from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
 from ariacluster_node.state.file_locations import (
+    Folders,
     copies_with_files,
     folders_of,
     keeping_folders,
     occupied_folders,
+    other_keepers,
     size_of,
 )
 from ariacluster_node.state.origin_servers import allowed_connections
@@ -163,7 +165,12 @@ class TaskActions:
         """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
         task = self.find(task_id)
         sizes = await self.stored_sizes([task.id] if data else [])
+        spared = self._spared_folders(task, folders_of(self._replica.state.members)) if data else []
         await self._replica.change(Remove(task.id, data))
+        if spared:
+            folders = folders_of(self._replica.state.members)
+            nodes = [folders[folder].node_for(task).name for folder in spared]
+            return to_text(message("standalone.deleted_here", id=task.id, nodes=nodes))
         if not (data and (task.result or sizes)):
             return f"Task {task.id} removed"
         folders = folders_of(self._replica.state.members)
@@ -176,13 +183,21 @@ class TaskActions:
         return " ".join([f"Task {task.id} removed.", *sentences])
 
     async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
-        """Return the bytes that these tasks take at most in each download folder."""
+        """Return the bytes that deleting these tasks frees at most in each download folder."""
         state, sizes = self._replica.state, Counter[str]()
         folders = folders_of(state.members)
         async for task_id in in_turns(task_ids):
             if (task := state.tasks.get(task_id)) and (task.result or (task.listing and task.attempt)):
-                sizes.update({folder: size_of(task) for folder in occupied_folders(task) if folder in folders})
+                occupied = [self._replica.folder] if self._spared_folders(task, folders) else occupied_folders(task)
+                sizes.update({folder: size_of(task) for folder in occupied if folder in folders})
         return sizes
+
+    def _spared_folders(self, task: Task, folders: Folders) -> list[str]:
+        """Return the other keepers whose files stay if this node deletes the task without a leader."""
+        replica = self._replica
+        if replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder):
+            return other_keepers(task, replica.folder, folders)
+        return []
 
     def find(self, task_id: str) -> Task:
         """Return a task by its id or a unique prefix of it, or a group by its name. Raises `TaskNotFound` or `Conflict`."""

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Checkpoint, GroupSpec, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState
 from ariacluster.messages import message
 from ariacluster.protocol.resources import GroupResource, NamedId, TaskResource, TransferResource
 from ariacluster.units import format_size
@@ -14,7 +14,15 @@ from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import task_resource
-from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, size_of
+from ariacluster_node.state.file_locations import (
+    Folders,
+    folders_of,
+    is_wanted_in,
+    keeping_folders,
+    other_keepers,
+    senders_of,
+    size_of,
+)
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.status_report import Progress
 
@@ -46,6 +54,8 @@ class TaskResources:
                 fields |= _download_progress(task, group, progress)
         if task.id in self._replica.unsynced:
             fields["unsynced"] = True
+        if self._is_cut_off(task):
+            reason, fields["can_retry_copies"] = "standalone.cut_off", True
         reason = reason or self._reason(task, progress)
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
@@ -69,12 +79,33 @@ class TaskResources:
             exclude=list(spec.exclude),
         )
 
+    def _is_cut_off(self, task: Task) -> bool:
+        """Return whether this node has no leader, and waits for files from nodes that it doesn't reach."""
+        replica = self._replica
+        if not replica.standalone or not is_wanted_in(task, replica.folder, self._folders):
+            return False
+        if task.state is TaskState.PENDING:
+            return not replica.runs_alone(task.id)
+        if task.state not in (*ASSIGNED, *DOWNLOADED):
+            return False
+        senders = [task.node] if task.assigned_to else [member.id for member in senders_of(task, self._folders)]
+        return not any(self._node_status.is_reachable(node) for node in senders if node)
+
+    def _unaware_keepers(self, task: Task) -> list[str]:
+        """Return the names of the other keepers of a task that this node has changed without a leader."""
+        if task.id not in self._replica.unsynced or task.id not in self._replica.committed.tasks:
+            return []
+        others = other_keepers(task, self._replica.folder, self._folders)
+        return [self._folders[folder].node_for(task).name for folder in others]
+
     def _reason(self, task: Task, progress: Progress | None) -> str:
         """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
-            if self._replica.standalone and not self._replica.decides_alone(task.id):
+            if self._replica.standalone and not self._replica.runs_alone(task.id):
                 return "waiting.cluster"
             return placement.explain(self._state, task, self._candidates, self._now)
+        if task.listing and task.state is TaskState.PAUSED and (others := self._unaware_keepers(task)):
+            return message("standalone.paused_here", nodes=others)
         if task.seeding:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))

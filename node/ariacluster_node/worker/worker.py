@@ -346,7 +346,7 @@ class Worker:
         """Return whether the action would delete data of a task that this node's last log entries may have given to it: a
         crash can take back their commit, until a leader repeats it."""
         replica = self._replica
-        return isinstance(action, DeleteStaging) and replica.standalone and not replica.decides_alone(action.task_id)
+        return isinstance(action, DeleteStaging) and replica.standalone and not replica.runs_alone(action.task_id)
 
     def _filter_faulty(self, action: Action) -> Action | None:
         """Drop or replace an action while this node has a fault: the fault must not fail tasks or start transfers."""

@@ -21,9 +21,13 @@ curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
 
 ## Basics
 
-- **Writes.** A 2xx response means that a majority of the voting nodes has the change on disk. 503 means that nothing was
-  changed, and why (`no_leader`, `no_quorum`, `not_ready`, `overloaded`). 504 means that the result is unknown: check
-  before you repeat the request, or send an `Idempotency-Key`, which makes repeating safe.
+- **Writes.** With a leader, a 2xx response means that a majority of the voting nodes has the change on disk. 503 means that
+  nothing was changed, and why (`no_leader`, `no_quorum`, `not_ready`, `overloaded`). 504 means that the result is unknown:
+  check before you repeat the request, or send an `Idempotency-Key`, which makes repeating safe.
+- **202** means that the node has [no leader](clustering.md#without-a-leader), and has the download only on its own disk. Until
+  there is a leader, only that node knows the download, so send further requests for it there. The others answer its
+  removal with 404 (or 503, if they have no leader either), and the download still arrives later. Such a node also confirms
+  a pause, edit or removal of its own downloads with 200. A task has `unsynced: true` until the cluster has the change.
 - **Reads** include all confirmed writes, whichever node you ask: you can add a task on one node and pause it on another
   right away. If a node can't guarantee that within half a second, it answers with `X-AriaCluster-Stale: true`. With
   `fresh=true` it returns an error instead; with `fresh=false` it doesn't wait.

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.cli import task_watch
 from ariacluster.cli.progress_view import finished_lines, short_status, unfinished_lines
@@ -13,7 +14,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
 from ariacluster.domain.task import Result
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import NamedId, TaskResource, TransferResource
 from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Remove, Start
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import until
@@ -158,6 +159,29 @@ async def test_follow_fails_if_the_node_never_answered(api: ServedApi, client: N
     await api.stop()
     with pytest.raises(NotReached):
         await watched(Watch(client, everything=True), client)
+
+
+async def test_watch_fails_if_the_task_completes_on_another_node_than_the_user_has_asked_for(
+    site: ServedSite, client: NodeClient
+) -> None:
+    [task_id] = await site.put("completed")
+    await site.add("beta")
+    for target, missed in (("alpha", set()), ("all", set()), ("beta", {"beta"})):
+        watch = Watch(client, site.tasks(), targets={task_id: target})
+        await watched(watch, client)
+        assert (watch.missed_nodes(watch.tasks[task_id]), watch.failed) == (missed, bool(missed))
+
+
+async def test_watch_waits_for_a_target_that_gets_the_files_later(site: ServedSite, client: NodeClient) -> None:
+    [task_id] = await site.put("completed")
+    [done] = site.tasks()
+    await site.add("beta")
+    asleep = TransferResource(node=NamedId("id-beta", "beta"), status="waiting", reachable=False)
+    waiting = replace(done, transfers=[asleep])
+    for targets, is_done in (({}, True), ({task_id: "beta"}, False)):
+        watch = Watch(client, [waiting], targets=targets)
+        await watch.refresh()
+        assert watch.is_done(waiting) == is_done
 
 
 # -- the picture

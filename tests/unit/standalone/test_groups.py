@@ -1,9 +1,14 @@
-"""The hand-over of a group that the node `a` has changed without a leader."""
+"""Groups on the node `a` while it has no leader, and their hand-over."""
+
+from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from ariacluster.domain.task import CopyJob, TaskState
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster.domain.member import MachineKind
+from ariacluster.domain.task import CopyJob, Task, TaskSpec, TaskState
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
+from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
 from tests.support.models.group_cluster import GroupCluster, completion, edit, listed, settled, sync
@@ -21,6 +26,24 @@ class Alone:
 
     def apply(self, command: c.Command) -> None:
         assert self._table.apply(proposal(command), NEEDS_CLUSTER).outcomes == (None,)
+
+    @property
+    def task(self) -> Task:
+        return self.state.tasks["t"]
+
+    @property
+    def changes(self) -> list[LocalChange]:
+        return list(self._table.changes.values())
+
+    @property
+    def runs(self) -> bool:
+        return len(self._table.queue) == 1
+
+    def lose(self, lost: str = "bcd", *, connected: str = "", machine: MachineKind = "laptop") -> None:
+        """Notice that these nodes have been unreachable for `node_timeout`."""
+        self._table.reach = Reach(frozenset(connected), dict.fromkeys(lost, 1))
+        self._table.follow(self._cluster.state, replace(self.state.members["a"], machine=machine))
+        self._table.carry_out(self._table.review(), proposal())
 
     def download(self) -> None:
         self.apply(c.Assign("t", self.state.tasks["t"].attempt + 1, "a", ""))
@@ -82,3 +105,154 @@ def test_download_without_a_leader_does_not_complete_a_later_sync() -> None:
     cluster.apply(sync(cluster.task))
     alone.hand_over()
     assert (cluster.task.state, cluster.task.spec.group) == (TaskState.PENDING, listed(2))
+
+
+def running_on_b(**fields: Any) -> GroupCluster:
+    cluster = GroupCluster(**fields)
+    cluster.jobs()
+    assert not any(cluster.apply(c.Assign("t", 1, "b", ""), c.Start("t", 1)))
+    return cluster
+
+
+def kept_by_a_and_b() -> GroupCluster:
+    cluster = settled()
+    cluster.apply(c.WantCopy("t", "b", CopyJob.USER))
+    assert cluster.settle() == "ab"
+    return cluster
+
+
+@pytest.mark.parametrize("is_downloaded", [False, True])
+def test_only_target_takes_its_group_over_once_the_other_node_is_lost(is_downloaded: bool) -> None:
+    cluster = running_on_b()
+    if is_downloaded:
+        cluster.apply(completion(cluster.task))
+    alone = Alone(cluster)
+    alone.lose("cd")
+    assert not alone.runs
+    alone.lose()
+    assert alone.runs
+    alone.download()
+    assert alone.task.state is TaskState.COMPLETED
+    alone.hand_over()
+    assert (cluster.settle(), cluster.task.state) == ("a", TaskState.COMPLETED)
+
+
+def test_unfinished_takeover_keeps_the_result_of_the_cluster() -> None:
+    cluster = running_on_b()
+    cluster.apply(completion(cluster.task))
+    alone = Alone(cluster)
+    alone.lose()
+    alone.hand_over()
+    assert (cluster.task.state, cluster.stored()) == (TaskState.DELIVERING, "b")
+
+
+def test_further_keeper_finishes_its_copy_from_the_server() -> None:
+    cluster = settled("b", deliver_to="b")
+    cluster.apply(sync(cluster.task, "a"))
+    cluster.download_on("b")
+    alone = Alone(cluster)
+    alone.lose()
+    alone.download()
+    assert alone.task.state is TaskState.COMPLETED
+    alone.hand_over()
+    assert cluster.settle() == "ab"
+
+
+@pytest.mark.parametrize("fields", [{"deliver_to": "b", "copies": "all"}, {"deliver_to": "all"}])
+def test_one_of_many_keepers_goes_to_the_server_only_on_request(fields: dict[str, Any]) -> None:
+    alone = Alone(running_on_b(**fields))
+    alone.lose()
+    assert (alone.runs, alone.task.assigned_to) == (False, "b")
+    alone.apply(c.Retry("t"))
+    assert alone.runs
+
+
+def test_group_is_completed_without_the_keepers_that_are_lost() -> None:
+    cluster = GroupCluster(deliver_to="all")
+    cluster.apply(c.Assign("t", 1, "a", ""))
+    alone = Alone(cluster)
+    alone.apply(completion(cluster.task))
+    assert alone.task.state == TaskState.DELIVERING
+    alone.lose()
+    assert alone.state.tasks["t"].state is TaskState.COMPLETED
+    alone.hand_over()
+    assert cluster.settle() == "abcd"
+
+
+@pytest.mark.parametrize(
+    ("machine", "lost", "runs"), [("server", "bcd", True), ("server", "bc", False), ("laptop", "bcd", False)]
+)
+def test_always_on_node_starts_a_waiting_download_unless_another_may_lead(
+    machine: MachineKind, lost: str, runs: bool
+) -> None:
+    alone = Alone(GroupCluster(deliver_to="b"))
+    alone.lose(lost, machine=machine)
+    assert alone.runs == runs
+
+
+def test_servers_that_reach_each_other_start_each_waiting_download_once() -> None:
+    cluster = GroupCluster(deliver_to="d")
+    cluster.apply(*(c.Submit(f"{n}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(20)))
+    shares = []
+    for me, other in ("ab", "ba"):
+        state = snapshot.restore(snapshot.parts(snapshot.take(cluster.state)))
+        table = LocalTable(state, state.members[me], {})
+        table.reach = Reach(frozenset(other), {"c": 1, "d": 1})
+        shares.append({task.id for task in state.tasks.values() if table.runs(task)})
+    assert all(shares) and shares[0] ^ shares[1] == cluster.state.tasks.keys()
+
+
+@pytest.mark.parametrize(("command", "state"), [(c.Pause("t"), TaskState.PAUSED), (c.Cancel("t"), TaskState.CANCELED)])
+@pytest.mark.parametrize("deliver_to", ["a", "all"])
+def test_stop_reaches_the_cluster_only_without_other_keepers(
+    command: c.Command, state: TaskState, deliver_to: str
+) -> None:
+    cluster = running_on_b(deliver_to=deliver_to)
+    alone = Alone(cluster)
+    alone.apply(command)
+    assert alone.task.state is state
+    alone.hand_over()
+    assert cluster.task.state is (state if deliver_to == "a" else TaskState.DOWNLOADING)
+
+
+def test_only_keeper_deletes_a_group_that_another_node_has_run() -> None:
+    cluster = settled("b")
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t", data=True))
+    assert not any(cluster.apply(*hand_over_commands(alone.changes, cluster.state, "a")))
+    assert cluster.state.removed_ids == {"t": True}
+
+
+@pytest.mark.parametrize("is_added_meanwhile", [False, True])
+def test_deletion_spares_the_other_keepers(is_added_meanwhile: bool) -> None:
+    cluster = settled() if is_added_meanwhile else kept_by_a_and_b()
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t", data=True))
+    assert alone.state.removed_ids == {"t": True}
+    cluster.apply(c.WantCopy("t", "b", CopyJob.USER))
+    cluster.settle()
+    alone.hand_over()
+    assert (cluster.settle(), cluster.keepers(), cluster.task.state) == ("b", "b", TaskState.COMPLETED)
+
+
+def test_deleted_group_stays_away_in_spite_of_copies_until_it_is_added_again() -> None:
+    cluster = settled(copies="all")
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t", data=True))
+    alone.hand_over()
+    cluster.apply(sync(cluster.task))
+    cluster.download_on("b")
+    assert cluster.settle() == "bcd"
+    cluster.apply(sync(cluster.task, "a", 3))
+    cluster.download_on("b")
+    assert cluster.settle() == "abcd"
+
+
+def test_keeper_that_still_waited_for_the_deleted_files_gets_them_from_the_server() -> None:
+    cluster = settled()
+    cluster.apply(sync(cluster.task, "b"))
+    cluster.download_on("a")
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t", data=True))
+    alone.hand_over()
+    assert (cluster.task.state, cluster.keepers()) == (TaskState.PENDING, "b")

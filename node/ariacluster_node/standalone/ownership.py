@@ -1,0 +1,98 @@
+"""Decide which tasks of the cluster a node runs and changes while it has no leader.
+
+The rest of the cluster may be running the same tasks, so a node starts a download only if it has a reason of its own.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import ASSIGNED, CopyJob, Task, TaskState
+from ariacluster_node.state.file_locations import (
+    HAS_FILES,
+    Folders,
+    is_wanted_in,
+    keeping_folders,
+    short_hash,
+    target_folders,
+)
+
+
+class Reach(NamedTuple):
+    """The other members as a node without a leader sees them. The rest has been unreachable for less than `node_timeout`."""
+
+    connected: frozenset[str]
+    lost_since: Mapping[str, int]
+    """By the id of each member that has been unreachable for longer: since when, in ms since the epoch."""
+
+
+def belongs_to(task: Task, me: Member) -> bool:
+    """Return whether the task runs on this node, has run here last, or is pinned to it."""
+    return task.node == me.id or task.spec.node in me.references
+
+
+def concerns(task: Task, me: Member, folders: Folders) -> bool:
+    """Return whether this node's folder has files of the task, or is to get them."""
+    return task.copy_in(me.folder) is not None or is_wanted_in(task, me.folder, folders)
+
+
+def is_kept_elsewhere(task: Task, me: Member, folders: Folders) -> bool:
+    """Return whether the task is a group that only other nodes have and want. This one would download all of it again."""
+    return task.listing is not None and not concerns(task, me, folders) and bool(_other_holders(task, me, folders))
+
+
+def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bool:
+    """Return whether the task is meant only for this node, and all nodes that have its files or run it are lost."""
+    if task.state in (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED) or task.assigned_to == me.id:
+        return False
+    if not (is_only_target(task, me.folder, folders) and me.may_run(task.spec.node, task.spec.tags.items())):
+        return False
+    return all(node in reach.lost_since for node in _other_holders(task, me, folders))
+
+
+def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
+    """Return whether the folder waits for the task, and a request has named no other."""
+    if not is_wanted_in(task, folder, folders):
+        return False
+    named = target_folders(task, folders)
+    if task.listing is None:
+        return named == [folder]
+    if keeping_folders(task, folders) == [folder]:
+        return True
+    # A keeper that was added later is the target of that request. Keepers that `copies` has chosen are nobody's target.
+    new_keepers = [copy.folder for copy in task.copies if copy.job is CopyJob.DELIVERY and not copy.arrived_at]
+    is_one_of_several = folder in named and len(named) > 1
+    return new_keepers == [folder] and not is_one_of_several
+
+
+def _other_holders(task: Task, me: Member, folders: Folders) -> set[str]:
+    """Return the other nodes that run the task, or have its partial or finished files."""
+    nodes = {task.node if task.state in ASSIGNED else task.data_node}
+    for copy in task.copies:
+        if (copy.state in HAS_FILES or copy.arrived_at) and copy.folder in folders and copy.folder != me.folder:
+            nodes.update(member.id for member in folders[copy.folder].members)
+    return {node for node in nodes if node and node != me.id}
+
+
+def working_servers(members: Mapping[str, Member], me: Member, reach: Reach) -> list[Member]:
+    """Return the always-on nodes that share the waiting downloads, if this node is one of them.
+
+    There are none while another one has only just become unreachable, because it may lead the rest of the cluster.
+    """
+    servers = [member for member in members.values() if not member.sleeps and member.id not in reach.lost_since]
+    if me.sleeps or any(server.id != me.id and server.id not in reach.connected for server in servers):
+        return []
+    return [server for server in servers if not server.witness and server.drain_until is None]
+
+
+def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders) -> bool:
+    """Return whether the task waits, no node has it, and this one of the `working_servers` starts it."""
+    if task.state is not TaskState.PENDING or task.data_node not in (None, me.id):
+        return False
+    able = [server for server in servers if server.may_run(task.spec.node, task.spec.tags.items())]
+    if keepers := [server for server in able if is_wanted_in(task, server.folder, folders)]:
+        able = keepers
+    elif _other_holders(task, me, folders):
+        return False
+    # The servers can't agree on anything now, so each computes the same choice (rendezvous hashing).
+    return bool(able) and max(able, key=lambda server: short_hash((task.id, server.id))).id == me.id

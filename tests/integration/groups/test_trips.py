@@ -1,0 +1,132 @@
+"""Models on a laptop that leaves home, and on a NAS whose laptops sleep. A frozen node stands for one that is out of reach."""
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.cluster.test_standalone import add, shown, synced
+from tests.support import locked, processes
+from tests.support.cli import Ran, ariacluster
+from tests.support.folders import files_in
+from tests.support.nodes import Cluster, Node
+from tests.support.servers import origin
+from tests.support.servers.hub import Hub, hub
+from tests.support.servers.scripted import Response
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+
+MODEL = {"config.json": b"{}", "shard-1": b"1" * 4000, "shard-2": b"2" * 4000}
+BUSY = Response(503, {"Retry-After": "1"})
+
+
+@asynccontextmanager
+async def home(work: Path, laptops: int) -> AsyncIterator[Cluster]:
+    """Run a cluster of a NAS, which comes first, and laptops."""
+    members = [Node(name, work, "home") for name in ("nas", *(f"laptop{n}" for n in range(laptops)))]
+    async with AsyncExitStack() as stack:
+        for node in members:
+            role = (
+                ["--machine", "server"] if node is members[0] else ["--machine", "laptop", "--join", members[0].address]
+            )
+            await node.start("--no-mdns", "--node-timeout", "6", "--slots", "3", *role)
+            stack.push_async_callback(node.stop)
+        await (cluster := Cluster(members)).whole()
+        if locked.ENABLED:
+            await cluster.use_token()
+        yield cluster
+
+
+@asynccontextmanager
+async def frozen(*members: Node) -> AsyncIterator[None]:
+    await asyncio.gather(*(node.process.signal_family(signal.SIGSTOP) for node in members))
+    try:
+        yield
+    finally:
+        await asyncio.gather(*(node.process.signal_family(signal.SIGCONT) for node in members))
+
+
+async def run(node: Node, *arguments: str) -> Ran:
+    ran = await ariacluster(*arguments, url=node.address, environ={"HF_TOKEN": "", "HF_ENDPOINT": ""})
+    assert ran.code == 0, ran
+    return ran
+
+
+async def get(node: Node, model: Hub, *options: str) -> None:
+    await run(node, "add", f"hf://{model.repository}", "--hf-endpoint", model.site.url, "--watch", *options)
+
+
+async def begin(node: Node, model: Hub, **defaults: Any) -> str:
+    """Add a model whose last file is not to be had yet."""
+    model.replies["shard-2"] = BUSY
+    _, result = await node.post(
+        "/groups", {"url": f"hf://{model.repository}", "hub": model.site.url, "defaults": defaults}
+    )
+    await processes.until(lambda: "shard-2" in model.resolved, "the download has begun")
+    return str(result["task"]["id"])
+
+
+def stored(node: Node, model: Hub) -> dict[str, bytes]:
+    return files_in(node.downloads / model.repository.removeprefix("org/"))
+
+
+async def test_laptop_on_a_trip_gets_finishes_pauses_and_deletes_its_models(tmp_path: Path) -> None:
+    async with home(tmp_path, 1) as cluster, AsyncExitStack() as stack:
+        nas, laptop = cluster.nodes
+        names = ("at-home", "halfway", "paused", "only-here", "both")
+        at_home, halfway, paused, only_here, both = [
+            await stack.enter_async_context(hub(f"org/{name}", MODEL)) for name in names
+        ]
+        await get(nas, at_home)
+        await get(laptop, only_here)
+        await get(nas, both, "--copies", "all")
+        halfway_id, paused_id = await begin(laptop, halfway), await begin(laptop, paused)
+
+        async with frozen(nas):
+            await get(laptop, at_home)
+            assert stored(laptop, at_home) == MODEL
+            await run(laptop, "pause", "paused")
+            halfway.replies.clear()
+            await shown(laptop, halfway_id, "completed")
+            assert stored(laptop, halfway) == MODEL
+            await run(laptop, "rm", "only-here", "--data", "--yes")
+            assert "Those on nas stay" in (await run(laptop, "rm", "both", "--data", "--yes")).out
+            await processes.until(
+                lambda: not (stored(laptop, only_here) or stored(laptop, both)), "the files are deleted"
+            )
+
+        await synced(laptop)
+        await shown(nas, paused_id, "paused")
+        await shown(nas, halfway_id, "completed")
+        at_home.commit(updated := MODEL | {"config.json": b"{1}", "shard-3": b"3"})
+        await get(laptop, at_home, "--replace")
+        assert (stored(laptop, at_home), stored(nas, at_home)) == (updated, MODEL)
+        await get(nas, both)
+        assert (stored(laptop, both), stored(nas, both)) == ({}, MODEL)
+        assert "only-here" not in (await run(nas, "task", "ls")).out
+
+
+@pytest.mark.slow
+async def test_nas_finishes_its_model_and_the_waiting_downloads_while_both_laptops_sleep(tmp_path: Path) -> None:
+    async with home(tmp_path, 2) as cluster, origin.serving() as server, hub("org/model", MODEL) as model:
+        nas, *laptops = cluster.nodes
+        model_id = await begin(nas, model, copies="all")
+        paths = [f"/bytes/2000000/{number}" for number in range(40)]
+        ids = [await add(nas, server.url(path, rate=1000), 201) for path in paths]
+        await asyncio.gather(*(shown(nas, task_id, "downloading") for task_id in ids[:6]))
+        async with frozen(*laptops):
+            _, tasks = await nas.get("/tasks?fresh=false&limit=100")
+            away = {task["id"] for task in tasks if task["node_name"] not in (None, "nas") and not task["group"]}
+            assert 0 < len(away) < 20
+            model.replies.clear()
+            for path in paths:
+                server.throttle(path, 10**9)
+            for task_id in {model_id, *ids} - away:
+                await shown(nas, task_id, "completed")
+            assert stored(nas, model) == MODEL
+        assert {task["status"] for task in await cluster.finished([model_id, *ids])} == {"completed"}
+        await processes.until(lambda: all(stored(node, model) == MODEL for node in laptops), "all have it", timeout=40)
