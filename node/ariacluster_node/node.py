@@ -40,11 +40,13 @@ from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.storage.download_folder import FOLDER_FULL
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
 from ariacluster_node.system.attached_networks import attached_networks, in_container
 from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
+from ariacluster_node.system.disk_reserve import wait_for_room
 from ariacluster_node.system.machine import (
     LocalMachine,
     booted_at,
@@ -94,6 +96,7 @@ class Node:
         await self._start_peer_client()
         await self._inspect_machine()
         self._create_services()
+        await self._wiring.reserve.check()
         await self._start_api()
         await self._start_discovery()
         self._systemd.ready()
@@ -103,7 +106,7 @@ class Node:
     async def run(self) -> None:
         """Join or create a cluster and work in it until cancelled. Raise `FatalError` if the node cannot go on."""
         services = [lifecycle.exit_if_loop_hangs, lifecycle.release_free_memory, self._systemd.run, self._watch_sleep]
-        services += self._wiring.node_services()
+        services += [self._wiring.reserve.run, *self._wiring.node_services()]
         async with lifecycle.background_tasks(self._run_in_clusters(), *map(lifecycle.keep_running, services)):
             # The web app stops first, so that the node still carries out what a user has just asked for.
             await (self._run_web_app(self._ui_socket) if self._ui_socket else asyncio.Event().wait())
@@ -137,8 +140,9 @@ class Node:
         self._cleanup.callback(self._storage.close)
         if settings.witness:
             return
-        # A node whose disk is not mounted starts anyway: it reports the problem and works once the disk is back.
-        if (problem := await self._storage.problem()) and not await self._storage.is_missing():
+        # A node whose disk is full or not mounted starts anyway: it reports the problem and works once that is over.
+        problem = await self._storage.problem()
+        if problem and not problem.startswith(FOLDER_FULL) and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
             raise StartFailed(f"{problem} {advice}", field="dir")
 
@@ -397,12 +401,13 @@ class Node:
         await self._data_folder.tidy(membership.cluster_id)
         self._wiring.replica.import_done = await self._data_folder.pending_import(membership.cluster_id) is None
         while True:
-            await self._wiring.cluster_merge.switch_to(await self._run_in_cluster())
+            next_membership = await self._run_in_cluster()
+            await wait_for_room(partial(self._wiring.cluster_merge.switch_to, next_membership))
 
     async def _run_in_cluster(self) -> Membership:
         """Take part in the current cluster. Return the membership of the next one when this node has to move there."""
         consensus = self._create_consensus()
-        await consensus.start()
+        await wait_for_room(consensus.start)
         self._wiring.replica.attach(consensus)
         try:
             if self._settings.witness:
@@ -436,6 +441,7 @@ class Node:
             on_failure=self._fail,
             admission=self._admission,
             peers=self._peer_addresses,
+            data_folder=self._data_folder.path,
         )
 
     def _fail(self, reason: str) -> None:

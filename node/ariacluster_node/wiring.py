@@ -74,6 +74,7 @@ from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.attached_networks import AttachedNetwork
+from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
@@ -157,6 +158,8 @@ class Wiring:
         self.replica = Replica(me.id, adapters.clock)
         self.node_status = NodeStatuses(self.replica, adapters.clock)
         self.credentials = CredentialStore(adapters.cluster_key)
+        self.reserve = ReserveKeeper(settings.data_folder)
+        self.replica.check_room_for_tasks = self.reserve.check_room_for_tasks
         self._create_cluster_services(membership)
         self._create_task_services(permissions)
         self._create_api_services()
@@ -323,6 +326,7 @@ class Wiring:
             self.bandwidth,
             self.relay_server,
             self.usage,
+            self.reserve,
         )
 
     def _create_api_services(self) -> None:

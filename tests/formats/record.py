@@ -6,6 +6,7 @@
 
 import asyncio
 import json
+import shutil
 import sys
 import tarfile
 import tempfile
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ariacluster import __version__
+from ariacluster_node.system import disk_reserve
 from tests.formats import schemas
 from tests.integration.files.steps import ask, completed, task_when
 from tests.support import locked
@@ -113,6 +115,7 @@ async def record(work: Path, target: Path) -> None:
             paths += [f"/tasks/{group['id']}/files" for group in groups]
             responses = {path: await ask(node, "GET", path) for path in paths}
     assert any(node.data.rglob("snapshot-*"))
+    shutil.rmtree(node.data / disk_reserve.FOLDER)  # It has only random bytes, and a node writes it again.
     target.mkdir(exist_ok=True)
     with tarfile.open(target / "node.tar.gz", "w:gz") as archive:
         for folder in (node.data, node.downloads):

@@ -1,5 +1,6 @@
 """A simulated machine: disk, clock, address, and the node's process."""
 
+import errno
 from typing import TYPE_CHECKING
 
 from ariacluster_node.raft.transport.messages import Message
@@ -135,7 +136,7 @@ class Machine:
     def break_disk(self) -> None:
         """Make writes fail, as on a full or broken disk."""
         self.disk_fails = True
-        self.disk.fail_with(OSError(28, "No space left on device"))
+        self.disk.fail_with(OSError(errno.ENOSPC if self.disk.operations % 3 else errno.EIO, "The disk fails"))
 
     def repair_disk(self) -> None:
         self.disk_fails = False

@@ -116,6 +116,7 @@ def vote_in_memory_only() -> None:
         self._known = State(term, voted_for, self._known.commit)
 
     Wal.setCurrentTerm = set_current_term
+    Wal.is_vote_saved = True
 
 
 @mutation("three", first=332)

@@ -7,7 +7,9 @@ import secrets
 import signal
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import psutil
@@ -18,8 +20,11 @@ from ariacluster_node.aria2.binary import Program
 from ariacluster_node.aria2.command_line import Aria2Flags, command_line
 from ariacluster_node.aria2.rpc import DOWN, Refused, Rpc
 from ariacluster_node.system.child_environment import child_environment
+from ariacluster_node.system.disk_reserve import with_reserve
 
 log = structlog.get_logger()
+
+T = TypeVar("T")
 
 
 GRACE_S = 5.0
@@ -154,8 +159,8 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
     process: asyncio.subprocess.Process | None = None
     try:
         try:
-            await asyncio.to_thread(_write_private, secret_file, f"rpc-secret={secret}\n")
-            errors = await asyncio.to_thread(_open_private, error_file)
+            await _write_for_start(data, partial(_write_private, secret_file, f"rpc-secret={secret}\n"))
+            errors = await _write_for_start(data, partial(_open_private, error_file))
         except OSError as error:
             raise _unwritable(data, error) from None
         try:
@@ -174,7 +179,7 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
             os.close(errors)
         try:
             await asyncio.to_thread(_limit_memory, process.pid)
-            await asyncio.to_thread(write_pid_file, data, process.pid)
+            await _write_for_start(data, partial(write_pid_file, data, process.pid))
         except OSError as error:
             raise _unwritable(data, error) from None
         rpc = await _wait_for_rpc(process, rpc_port, secret, error_file)
@@ -193,6 +198,10 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
         # Not in a thread: if the node is stopped while this waits, the new aria2c would be lost and keep running.
         with contextlib.suppress(OSError):
             secret_file.unlink()
+
+
+async def _write_for_start(data: Path, write: Callable[[], T]) -> T:
+    return await asyncio.to_thread(with_reserve, data, write, keep=0)
 
 
 def _unwritable(data: Path, error: OSError) -> StartFailed:

@@ -8,6 +8,7 @@ import fcntl
 import os
 import secrets
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -16,6 +17,7 @@ import msgspec
 from ariacluster.client.local_nodes import TOKEN_FILE
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster_node.storage.safe_paths import write_durably
+from ariacluster_node.system.disk_reserve import is_disk_full, with_reserve
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_tls import Identity, create_identity
 
@@ -126,7 +128,7 @@ class DataFolder:
 
     async def save_owner_token(self, token: str) -> None:
         """Let everybody who can read this folder act as the node's owner. Raises `OSError`."""
-        await asyncio.to_thread(write_durably, self.path / TOKEN_FILE, token.encode(), mode=_PRIVATE_FILE)
+        await asyncio.to_thread(self._write, self.path / TOKEN_FILE, token.encode())
 
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""
@@ -201,8 +203,11 @@ class DataFolder:
                 "Stop that node or give this one its own folder with --data."
             ) from None
         except OSError as error:
-            os.close(lock)
-            raise StartFailed(f"The data folder {self.path} cannot be locked: {error.strerror or error}.") from error
+            if not is_disk_full(error):  # The lock works without the pid in it.
+                os.close(lock)
+                raise StartFailed(
+                    f"The data folder {self.path} cannot be locked: {error.strerror or error}."
+                ) from error
         self._lock = lock
 
     def _identity(self) -> Identity:
@@ -297,10 +302,13 @@ class DataFolder:
         except ValueError as error:  # includes msgspec's errors
             raise _damaged(path, "not what this program writes") from error
 
+    def _write(self, path: Path, data: bytes) -> None:
+        with_reserve(self.path, partial(write_durably, path, data, mode=_PRIVATE_FILE))
+
     def _save(self, name: str, value: msgspec.Struct) -> None:
         path = self.path / name
         try:
-            write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)
+            self._write(path, msgspec.json.format(msgspec.json.encode(value)))
         except OSError as error:
             raise StartFailed(
                 f"{path} cannot be written: {error.strerror or error}. Make room or change the permissions."

@@ -48,7 +48,7 @@ class PySyncObjConsensus:
     `bootstrap`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
     the log makes it a voter. `compact_entries`: entries between snapshots. `on_failure` is called on the loop after a
     fatal error, and should end the process. `admission`: addresses that may connect. `peers`: those that may be dialed.
-    `tls`: this node's certificate and those of the members; the caller keeps them current.
+    `tls`: this node's certificate and those of the members; the caller keeps them current. `data_folder`: has the reserve.
     """
 
     def __init__(
@@ -67,6 +67,7 @@ class PySyncObjConsensus:
         on_failure: Callable[[str], None] = lambda reason: None,
         admission: Admission | None = None,
         peers: PeerAddresses | None = None,
+        data_folder: Path | None = None,
     ) -> None:
         self._machine = machine
         self._config = RaftConfig(
@@ -81,6 +82,7 @@ class PySyncObjConsensus:
             timing=timing or Timing(),
             admission=admission,
             peers=peers,
+            data_folder=data_folder,
         )
         self._on_failure = on_failure
         self._thread: RaftThread | None = None
@@ -132,6 +134,8 @@ class PySyncObjConsensus:
                 return
             if outcome is Outcome.REFUSED:
                 raise UnsupportedCommand("raft.old_leader")
+            if outcome is Outcome.DISK_FULL:
+                raise Unavailable("raft.disk_full")
             if outcome is Outcome.FULL:
                 raise Overloaded("raft.overloaded")
             if outcome is not Outcome.NOT_TAKEN:

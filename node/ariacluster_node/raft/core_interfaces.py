@@ -30,6 +30,7 @@ class Outcome(enum.Enum):
     DONE = "done"
     NOT_TAKEN = "not taken"  # certainly without effect
     FULL = "full"
+    DISK_FULL = "disk full"
     REFUSED = "refused"
     UNKNOWN = "unknown"
 

@@ -43,7 +43,9 @@ class _SyncObj(RaftBase):
         leader when it returns.
         """
         voters, may_lead = self._configurations.latest.voters, self._may_lead()
-        if voters == (self._me,) or (may_lead and (self._won_pre_vote or self.__transferInProgress)):
+        if self.__raftLog.is_full:  # It could not store its own vote.
+            may_lead = False
+        elif voters == (self._me,) or (may_lead and (self._won_pre_vote or self.__transferInProgress)):
             self._won_pre_vote = False
             self._pre_votes = None
             return True
@@ -89,7 +91,8 @@ class _SyncObj(RaftBase):
         granted = is_up_to_date and not self._isLeader() and self.__votedForNodeId in (None, node.id)
         if granted:
             if self.__votedForNodeId is None:
-                self.__setCurrentTerm(self.__raftCurrentTerm, node.id)  # on disk when it returns
+                self.__setCurrentTerm(self.__raftCurrentTerm, node.id)
+            granted = self.__raftLog.is_vote_saved  # It is, unless the disk is full.
             self.__raftElectionDeadline = now() + self.__generateRaftTimeout()
         self._links.send(node.id, RequestVoteReply(self.__raftCurrentTerm, granted))
 
@@ -110,6 +113,8 @@ class _SyncObj(RaftBase):
 
     def _count_votes(self) -> None:
         """Become leader with a majority of votes. A single voter wins with its own."""
+        if not self.__raftLog.is_vote_saved:
+            return
         if self.__raftState == _RAFT_STATE.CANDIDATE and self._is_majority(self._votes):
             self.__onBecomeLeader()
 

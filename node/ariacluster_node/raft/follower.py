@@ -15,6 +15,7 @@ from ariacluster_node.raft.core_interfaces import CoreContext, Inconsistent
 from ariacluster_node.raft.leader import LeaderRole
 from ariacluster_node.raft.node_base import REGULAR
 from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.store.disk import DiskFull
 from ariacluster_node.raft.store.snapshots import NewerFormat, SnapshotMeta
 from ariacluster_node.raft.transport.messages import (
     AppendEntries,
@@ -26,6 +27,9 @@ from ariacluster_node.raft.voter_configuration import Configuration, Configurati
 
 log = structlog.get_logger()
 
+FULL_DISK_PAUSE_S = 5.0
+"""Seconds for which the leader's snapshot is ignored after it has not fit on the disk."""
+
 
 class _SyncObj(LeaderRole):
     """The follower's side of replication."""
@@ -34,6 +38,7 @@ class _SyncObj(LeaderRole):
         self._held: dict[str, AppendEntriesReply] = {}
         """Replies that wait until their entries are on disk ("before responding to RPCs", figure 2)."""
         self._writing_since = 0.0
+        self._ignores_snapshots_until = 0.0
         self._last_heartbeat = 0.0  # last heartbeat answered during a slow write
         self._since_snapshot = [0, 0]  # entries and bytes applied since the latest snapshot
         self._first_commit: int | None = None  # the leader's commit index at first contact
@@ -160,9 +165,17 @@ class _SyncObj(LeaderRole):
             self._commit(min(request.index, last))
             self._acknowledge(node, request.index, request.sent)
             return
-        held = self._snapshots.receive(request.index, request.index_term, request.size, request.offset, request.data)
+        if now() < self._ignores_snapshots_until:
+            return
         try:
+            held = self._snapshots.receive(
+                request.index, request.index_term, request.size, request.offset, request.data
+            )
             meta = self._snapshots.received() if held == request.size else None
+        except DiskFull as error:
+            log.warning("snapshot waits for disk space", reason=str(error))
+            self._ignores_snapshots_until = now() + FULL_DISK_PAUSE_S
+            return
         except NewerFormat as error:
             raise Inconsistent(str(error)) from error
         if meta is not None:

@@ -24,7 +24,11 @@ from ariacluster_node.raft.transport.messages import (
     TimeoutNow,
 )
 
+_DISK_FULL = 20
+"""A reason besides those of the library: the change needs the vote of a node that can't write its log."""
+
 _OUTCOMES = {
+    _DISK_FULL: Outcome.DISK_FULL,
     FAIL_REASON.SUCCESS: Outcome.DONE,
     FAIL_REASON.QUEUE_FULL: Outcome.FULL,
     FAIL_REASON.MISSING_LEADER: Outcome.NOT_TAKEN,
@@ -47,7 +51,18 @@ class _SyncObj(Compaction):
 
     def submit(self, payload: bytes, token: Any) -> None:
         """Propose `payload`. `settle(token, …)` reports the result, unless the leader never responds."""
-        self._applyCommand(payload, partial(self._settled, token), _COMMAND_TYPE.REGULAR)
+        if self._blocks_commits():
+            self._host.settle(token, Outcome.DISK_FULL, None)
+        else:
+            self._applyCommand(payload, partial(self._settled, token), _COMMAND_TYPE.REGULAR)
+
+    def _blocks_commits(self) -> bool:
+        """Return whether this node can't write its log, and the other voters have no majority without it."""
+        if not self.__raftLog.is_full:
+            return False
+        voters = self._configurations.latest.voters
+        others = sum(node.id in voters for node in self.__connectedNodes)
+        return self._me in voters and others < voter_configuration.majority(voters)
 
     def change(self, voters: Collection[str], token: Any) -> None:
         """On the leader: set the voters, adding or removing one node."""
@@ -86,7 +101,7 @@ class _SyncObj(Compaction):
 
     def _send_message(self, node: Node, message: dict[str, Any]) -> None:
         match message["type"]:
-            case "request_vote":
+            case "request_vote" if self.__raftLog.is_vote_saved:
                 self._links.send(node.id, self._request_votes(pre=False))
             case "timeout_now":
                 self._links.send(node.id, TimeoutNow(message["term"]))
@@ -103,6 +118,9 @@ class _SyncObj(Compaction):
         # Only the leader changes the voters, and it accepts only commands that it can apply.
         if request.command[:1] != REGULAR or not self._host.supports(request.command[1:]):
             self._links.send(node.id, ForwardProposalReply(request.request, error=FAIL_REASON.REQUEST_DENIED))
+            return
+        if self._blocks_commits():
+            self._links.send(node.id, ForwardProposalReply(request.request, error=_DISK_FULL))
             return
         super().__onMessageReceived(
             node, {"type": "apply_command", "command": request.command, "request_id": request.request}

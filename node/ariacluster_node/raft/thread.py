@@ -28,6 +28,7 @@ from ariacluster_node.raft.timing import Timing
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.transport.sockets import Sockets
+from ariacluster_node.system import disk_reserve
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
 
@@ -113,6 +114,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     timing: Timing = Timing()
     admission: Admission | None = None
     peers: PeerAddresses | None = None
+    data_folder: Path | None = None
+    """The folder whose reserve the log may use."""
 
 
 class Listener(Protocol):
@@ -224,12 +227,14 @@ class RaftThread:
         self._loop.set_exception_handler(self._unhandled)
         config = self._config
         try:
-            config.folder.mkdir(parents=True, exist_ok=True)
-            disk = Disk(config.folder)
+            data_folder = config.data_folder or config.folder
+            disk_reserve.with_reserve(data_folder, partial(config.folder.mkdir, parents=True, exist_ok=True), keep=0)
+            disk = Disk(config.folder, partial(disk_reserve.release, data_folder, keep=0))
             self.snapshots = Snapshots(disk)
             latest = self.snapshots.latest
             base = (latest.index, latest.term) if latest else None
             wal = Wal(disk, base=base, entropy=os.urandom)
+            disk.make_room = partial(disk_reserve.release, data_folder)
         except OSError as error:
             raise StartFailed(
                 f"The log in {config.folder} cannot be used: {error.strerror or error}. Repair that folder, or choose another "

@@ -9,6 +9,7 @@ import msgspec
 
 from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster_node.standalone.local_changes import LocalChange
+from ariacluster_node.system.disk_reserve import with_reserve
 
 _SETUP = """
 PRAGMA synchronous = EXTRA;
@@ -28,7 +29,8 @@ class Journal:
     def load(self) -> dict[str, LocalChange]:
         """Return the changes by task id, the oldest task first. Raises `StartFailed` if the file can't be read."""
         try:
-            if not self.path.exists():
+            # A full disk may have left an empty file, in which even the table doesn't fit.
+            if not self.path.exists() or not self.path.stat().st_size:
                 return {}
             with self._transaction() as database:
                 rows = database.execute("SELECT task, change FROM changes ORDER BY rowid")
@@ -42,16 +44,19 @@ class Journal:
     def save(self, changes: Mapping[str, LocalChange | None]) -> None:
         """Store the changes durably, all or none; None deletes one. Raises `Unavailable` with the reason."""
         try:
-            if not self.path.exists():
-                self.path.touch(mode=0o600)
-            with self._transaction() as database:
-                for task_id, change in changes.items():
-                    if change is None:
-                        database.execute("DELETE FROM changes WHERE task = ?", (task_id,))
-                    else:
-                        database.execute(_PUT, (task_id, msgspec.msgpack.encode(change)))
+            with_reserve(self.path.parent, lambda: self._save(changes))
         except (OSError, sqlite3.Error) as error:
             raise Unavailable("standalone.not_saved", path=str(self.path), error=str(error)) from error
+
+    def _save(self, changes: Mapping[str, LocalChange | None]) -> None:
+        if not self.path.exists():
+            self.path.touch(mode=0o600)
+        with self._transaction() as database:
+            for task_id, change in changes.items():
+                if change is None:
+                    database.execute("DELETE FROM changes WHERE task = ?", (task_id,))
+                else:
+                    database.execute(_PUT, (task_id, msgspec.msgpack.encode(change)))
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:

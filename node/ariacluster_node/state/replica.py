@@ -2,7 +2,7 @@
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextvars import ContextVar
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
@@ -34,6 +34,7 @@ from ariacluster_node.state.commands import (
     Outcome,
     Proposal,
     Refusal,
+    Submit,
     TaskCommand,
     UseOrigin,
     required_version,
@@ -187,6 +188,8 @@ class Replica:
         """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
         time becomes part of deadlines."""
         self.knows_time.set()
+        self.check_room_for_tasks: Callable[[], Awaitable[None]] | None = None
+        """Raises `Unavailable` if this node's disk is too full for new tasks."""
 
     # -- StateMachine ---------------------------------------------------------------------------------------------
 
@@ -599,6 +602,8 @@ class Replica:
         elif not (self.knows_time.is_set() or self.standalone):
             await self.sync_for_write(timeout=timeout, fall_back=True)
         self._check_supported(commands)
+        if self.check_room_for_tasks and any(isinstance(command, Submit) for command in commands):
+            await self.check_room_for_tasks()
 
     def _check_supported(self, commands: Sequence[Command]) -> None:
         """Raise an error that names the outdated members. The leader checks again; see `supports`."""

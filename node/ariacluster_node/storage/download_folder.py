@@ -23,6 +23,7 @@ from ariacluster.domain.file_names import FOLDER_MARKER, STAGING
 from ariacluster.messages import message
 from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
 from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.disk_reserve import is_disk_full
 from ariacluster_node.system.disk_space import disk_space
 
 log = structlog.get_logger()
@@ -33,6 +34,11 @@ TASK_ID = re.compile(r"[0-9a-f]{16}")
 
 SAVED_FILE = "download-folder.json"
 """In the data folder."""
+
+FOLDER_FULL = "health.folder_full"
+
+_TRIAL_FILES, _TRIAL_BYTES = 8, 32 * 1024
+"""More than a download needs to begin, and more than a piece of the reserve frees."""
 
 _DISKS = f"{STAGING}/disks"
 _ID = re.compile(r"[0-9a-f]{16}")
@@ -223,7 +229,8 @@ class DownloadFolder:
                     disks.setdefault(place, []).append(marker)
         return disks
 
-    def problem(self) -> str:
+    def problem(self, *, after_error: bool = False) -> str:
+        """See `DownloadStorage`."""
         try:
             self.make_staging()
             if not all(os.access(path, os.R_OK | os.W_OK | os.X_OK) for path in (self.root, self.staging)):
@@ -231,14 +238,28 @@ class DownloadFolder:
                     return message("health.folder_read_only", folder=str(self.root))
                 return message("health.folder_not_writable", folder=str(self.root))
             if disk_space(self.root).free == 0:
-                return message("health.folder_full", folder=str(self.root))
+                return message(FOLDER_FULL, folder=str(self.root))
+            if after_error:
+                self._try_writing()
         except Unavailable as error:
             return error.message
         except (FileExistsError, NotADirectoryError):
             return message("health.not_a_folder", folder=str(self.root))
         except OSError as error:
+            if is_disk_full(error):
+                return message(FOLDER_FULL, folder=str(self.root))
             return message("health.folder_unusable", folder=str(self.root), error=error.strerror or str(error))
         return ""
+
+    def _try_writing(self) -> None:
+        """Raise `OSError` if a few new files don't fit. The free space shows neither a quota nor a lack of inodes."""
+        trial = self.staging / "trial"
+        try:
+            trial.mkdir(exist_ok=True)
+            for number in range(_TRIAL_FILES):
+                (trial / str(number)).write_bytes(bytes(_TRIAL_BYTES))
+        finally:
+            remove(trial)
 
 
 def _is_read_only(folder: Path) -> bool:

@@ -321,5 +321,8 @@ class DownloadStorage(Protocol):
         """Delete the staging folders of tasks. Published files stay: they belong to the user. Unknown id: no-op. Returns
         None or `Unavailable` for each."""
 
-    async def problem(self) -> str:
-        """Return why this node cannot download now (disk not mounted, folder not writable …), empty if it can."""
+    async def problem(self, *, after_error: bool = False) -> str:
+        """Return why this node cannot download now (disk not mounted, folder not writable …), empty if it can.
+
+        `after_error`: also try to write. That is not done all the time, because it would keep the disk from spinning down.
+        """

@@ -29,6 +29,7 @@ from ariacluster.domain.task import Result
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import sync_path
+from ariacluster_node.system.disk_reserve import with_reserve
 
 log = structlog.get_logger()
 
@@ -400,14 +401,19 @@ class Manifests:
             self.close()
             self._marker, self._journal, self._max_bytes = marker, "", 0
         if self._connection is None:
-            connection = self._connection = sqlite3.connect(self._index, check_same_thread=False, cached_statements=32)
-            try:
-                connection.executescript(_SCHEMA)
-            except sqlite3.Error:
-                self.close()
-                raise
+            # Without the index, a node that starts on a full disk could neither send nor delete files.
+            self._connection = with_reserve(self._data_folder, self._open_index, keep=0)
             self._stamp = max(self._stamp, self._query("SELECT max(stamp) FROM manifests")[0][0] or 0)
         return self._connection
+
+    def _open_index(self) -> sqlite3.Connection:
+        connection = sqlite3.connect(self._index, check_same_thread=False, cached_statements=32)
+        try:
+            connection.executescript(_SCHEMA)
+        except sqlite3.Error:
+            connection.close()
+            raise
+        return connection
 
     def _delete_index(self) -> None:
         log.warning("file index damaged, rebuilding it", path=str(self._index))

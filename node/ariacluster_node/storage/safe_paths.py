@@ -255,6 +255,9 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         while left:
             left = left[os.write(fd, left) :]
         os.fsync(fd)
+    except OSError:
+        temporary.unlink(missing_ok=True)  # It may have taken the last free space.
+        raise
     finally:
         os.close(fd)
     os.replace(temporary, path)

@@ -189,8 +189,8 @@ class LocalDownloadStorage:
 
         return await self._batch(task_ids, "storage.cannot_delete", discard_all)
 
-    async def problem(self) -> str:
-        return await asyncio.to_thread(self._folder.problem)
+    async def problem(self, *, after_error: bool = False) -> str:
+        return await asyncio.to_thread(self._folder.problem, after_error=after_error)
 
     async def is_missing(self) -> bool:
         """Return whether the folder is missing or was replaced. False if that can't be determined."""

@@ -81,9 +81,9 @@ class HealthMonitor:
         """Whether downloads may write to the folder. If not, they are stopped and resumed later."""
         return not self._problem and not self.health.full
 
-    async def check_folder(self) -> bool:
+    async def check_folder(self, *, after_error: bool = True) -> bool:
         """Check the folder now, after an error that it may have caused."""
-        self._problem = await self._storage.problem()
+        self._problem = await self._storage.problem(after_error=after_error)
         return not self._problem
 
     @property
@@ -95,7 +95,7 @@ class HealthMonitor:
         """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
         interval."""
         if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
-            is_usable = await self.check_folder()
+            is_usable = await self.check_folder(after_error=force or bool(self._problem))
             stats = await self._machine.stats()
             # If the folder is missing, these may be the numbers of the disk below its mount point.
             # Zero free bytes still mean a full disk.

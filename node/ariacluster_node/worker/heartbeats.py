@@ -24,6 +24,7 @@ from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
+from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker.relays import RelayServer
@@ -173,8 +174,10 @@ class Heartbeats:
         bandwidth: Bandwidth,
         relay: RelayServer,
         usage: UsageMeter,
+        reserve: ReserveKeeper,
     ) -> None:
         self._usage = usage
+        self._reserve = reserve
         self._relay = relay
         self._keeper = keeper
         self._bandwidth = bandwidth
@@ -283,7 +286,7 @@ class Heartbeats:
             memory=stats.memory,
             uptime=now - self._started_at,
             aria2_version=self._downloader.version,
-            problem=self._worker.problem,
+            problem=self._reserve.problem or self._worker.problem,
             evacuate=self._worker.evacuate,
             peak_speed=self._peak.update(uplink_speed, now),
             completion_rate=self._worker.completion_rate,

@@ -197,7 +197,7 @@ class FakeDownloadStorage:
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         return [await _result_or_error(self._discard(task_id)) for task_id in task_ids]
 
-    async def problem(self) -> str:
+    async def problem(self, *, after_error: bool = False) -> str:
         return self.folder_problem
 
     def _refuse(self) -> None:

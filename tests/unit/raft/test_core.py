@@ -1,5 +1,6 @@
 """One Raft core, driven message by message and checked against figure 2 of the Raft paper and its extensions."""
 
+import errno
 import random
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
@@ -267,6 +268,52 @@ def test_nothing_is_acknowledged_before_the_sync(b: Stage) -> None:
     with pytest.raises(DiskFailed):
         b.core.tick()
     assert not [text for text in b.sent if isinstance(text[1], AppendEntriesReply)]
+
+
+FULL = OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_full_disk_delays_the_acknowledgement(b: Stage) -> None:
+    b.append(2, 0, x(3, 1))
+    b.disk.fail_with(FULL)
+    assert b.deliver("a", AppendEntries(1, 3, 1, 0, b.time, [x(4, 1)])) == []
+    assert b.answer(4) not in b.pass_time(2)
+    assert b.wal.synced == 3
+    b.disk.fail_with(None)
+    assert 4 in [reply.index for reply in b.pass_time(1.1) if isinstance(reply, AppendEntriesReply)]
+
+
+def test_vote_is_granted_only_when_it_is_on_disk(b: Stage) -> None:
+    b.pass_time(0.6)
+    b.disk.fail_with(FULL)
+    for _ in range(2):
+        assert ("a", RequestVoteReply(1, False)) in b.deliver("a", RequestVote(1, 2, 0, False))
+    assert not [message for message in b.pass_time(2) if isinstance(message, RequestVote)]
+    b.disk.fail_with(None)
+    b.pass_time(1.1)
+    assert ("a", RequestVoteReply(1, True)) in b.deliver("a", RequestVote(1, 2, 0, False))
+
+
+def test_candidate_does_not_count_its_unsaved_vote(b: Stage) -> None:
+    b.pass_time(0.6)
+    b.disk.fail_with(FULL)
+    assert b.deliver("a", RequestVoteReply(1, True, True)) == []
+    b.deliver("a", RequestVoteReply(1, True))
+    assert not b.status.leads
+
+
+def test_leader_with_a_full_disk_refuses_changes_only_if_they_need_its_vote(b: Stage) -> None:
+    b.lead()
+    b.disk.fail_with(FULL)
+    b.core.submit(b"x", "first")
+    b.turn()
+    b.deliver("a", b.answer(4))
+    assert b.commit == 3
+    b.deliver("c", b.answer(4))
+    assert b.settled["first"] == (Outcome.DONE, None)
+    b.core.disconnected("c")
+    b.core.submit(b"x", "second")
+    assert b.settled["second"] == (Outcome.DISK_FULL, None)
 
 
 def test_heartbeats_are_answered_while_the_disk_is_slow(b: Stage) -> None:

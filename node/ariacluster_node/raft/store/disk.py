@@ -5,6 +5,7 @@ a power cut may keep any part. A killed process loses nothing that it has writte
 """
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -13,6 +14,10 @@ Data = bytes | bytearray | memoryview
 
 class DiskFailed(Exception):
     """The log could not be written. This is fatal; the message is for the user."""
+
+
+class DiskFull(DiskFailed):
+    """There is no room for the leader's snapshot. The node goes on without it."""
 
 
 class File(Protocol):
@@ -43,8 +48,10 @@ class Reader(Protocol):
 class Disk:
     """The files of an existing folder. All methods raise `OSError`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, make_room: Callable[[], bool] = lambda: False) -> None:
         self.folder = folder
+        self.make_room = make_room
+        """Frees a part of the log's reserve, and returns False if that is used up."""
 
     def names(self) -> list[str]:
         """Return all file names, sorted."""

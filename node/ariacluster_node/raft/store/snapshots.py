@@ -19,8 +19,9 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import StartFailed
-from ariacluster_node.raft.store.disk import Disk, DiskFailed, File, Reader
+from ariacluster_node.raft.store.disk import Disk, DiskFailed, DiskFull, File, Reader
 from ariacluster_node.raft.store.wal_format import WHAT_TO_DO
+from ariacluster_node.system.disk_reserve import is_disk_full
 
 log = structlog.get_logger()
 
@@ -179,7 +180,7 @@ class Snapshots:
                 incoming.take(data)
             return incoming.held
         except OSError as error:
-            raise self._failed("written", error) from error
+            raise self._not_received(error) from error
 
     def received(self) -> SnapshotMeta | None:
         """Return the metadata once the snapshot is complete, verified and durable. Then call `adopt` and reset the log.
@@ -204,10 +205,17 @@ class Snapshots:
             self._disk.rename(_PART, _name(meta.index))
             self._disk.sync_folder()
         except OSError as error:
-            raise self._failed("written", error) from error
+            raise self._not_received(error) from error
         except StartFailed as error:  # the leader has a newer version
             raise NewerFormat(error.detail) from error
         return meta
+
+    def _not_received(self, error: OSError) -> DiskFailed:
+        if not is_disk_full(error):
+            return self._failed("written", error)
+        with suppress(OSError):
+            self._forget()
+        return DiskFull(f"A snapshot in {self._disk.folder} could not be written: {error.strerror}.")
 
     def _forget(self) -> None:
         if self._incoming is not None:

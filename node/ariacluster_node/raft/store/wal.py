@@ -22,36 +22,47 @@ from ariacluster_node.raft.store.wal_format import (
     record_bytes,
     refuse,
 )
+from ariacluster_node.system.disk_reserve import is_disk_full
 
 
 class Write:
     """A pending write of one record, which can take seconds on a busy disk. `run` may be called in any thread."""
 
-    def __init__(self, disk: Disk, file: File | None, opening: tuple[str, bytes] | None, record: Data) -> None:
-        """`opening`: name and first bytes of a new segment, which replaces `file`."""
+    def __init__(
+        self, disk: Disk, file: File | None, opening: tuple[str, bytes] | None, record: Data, place: tuple[str, int]
+    ) -> None:
+        """`opening`: name and first bytes of a new segment, which replaces `file`. `place`: the record's segment and offset."""
         self.file = file
         self.is_done = False
         self.error: OSError | None = None
         self._disk = disk
         self._opening = opening
         self._record = record
+        self._place = place
+        self._is_torn = False
         self._lock = threading.Lock()
 
     def run(self) -> None:
         """Write and sync the record, or set `error`. Idempotent."""
         with self._lock:
-            if not self.is_done:
+            while not self.is_done:
+                self.error = None
                 try:
                     self._run()
                 except OSError as error:
                     self.error = error
-                self.is_done = True
+                self.is_done = not (is_disk_full(self.error) and self._disk.make_room())
 
     def _run(self) -> None:
         if self._opening is not None:
             self._open(*self._opening)
+            self._opening = None
         assert self.file is not None
+        if self._is_torn:
+            # The kernel may have dropped the pages of the failed try, so all of the record is written again.
+            self._disk.truncate(*self._place)
         if self._record:
+            self._is_torn = True
             self.file.write(self._record)
             self.file.sync()
 
@@ -91,6 +102,8 @@ class Wal:
     Changes are in memory at once. They are on disk after `sync`, or after running the `Write` from `begin` and calling
     `finish_write`. One write is pending at a time. Term and vote are written immediately. `DiskFailed` is permanent,
     because the kernel may drop a page that it could not write, and report success for the next sync.
+
+    A full disk is no failure: the write stays pending and is repeated once a second, and `synced` doesn't advance meanwhile.
     """
 
     def __init__(self, disk: Disk, *, base: tuple[int, int] | None, entropy: Callable[[int], bytes]) -> None:
@@ -101,6 +114,8 @@ class Wal:
         """
         self.synced = 0
         """The highest index that is on disk."""
+        self.is_full = False
+        """Whether the pending write waits for room on the disk."""
         self._disk = disk
         self._entropy = entropy
         self._entries: list[Entry] = []
@@ -121,6 +136,7 @@ class Wal:
         self._lows: list[int] = []
         try:
             self._open(base)
+            self._saved = self._known
         except OSError as error:
             raise StartFailed(
                 f"The log in {disk.folder} cannot be opened: {error.strerror or error}. Free or replace the disk, or let "
@@ -161,7 +177,7 @@ class Wal:
         del self._entries[:entryTo]
 
     def sync(self) -> None:
-        """Write all changes to disk; only the commit index may be deferred. Raises `DiskFailed`."""
+        """Write all changes to disk, unless it `is_full`; only the commit index may be deferred. Raises `DiskFailed`."""
         if self._writing is not None:
             self._writing.run()
             self.finish_write()
@@ -172,18 +188,30 @@ class Wal:
         """Return the next write for the caller to run; None if there is nothing to write or a write is pending."""
         self._check()
         if self._writing is not None:
-            return None
+            return self._repeat(self._writing)
         due, self._due = self._due, False
-        if self._pending or (due and (self._promising or self._known != self._written)):
+        if self._pending or not self.is_vote_saved or (due and (self._promising or self._known != self._written)):
             return self._start_write(due=due)
         if due:
             self._remove_obsolete_segment()
         return None
 
+    def _repeat(self, writing: Write) -> Write | None:
+        """Return the pending write if it has found the disk full, and its next try is due."""
+        if not (self._due and writing.is_done and is_disk_full(writing.error)):
+            return None
+        self._due = writing.is_done = False
+        return writing
+
     def finish_write(self) -> None:
         """Complete the pending write, if it has run. Raises `DiskFailed`."""
         writing = self._writing
         if writing is None or not writing.is_done:
+            return
+        if self.is_full != is_disk_full(writing.error):
+            self.is_full = not self.is_full
+            log.warning("log waits for disk space" if self.is_full else "log goes on", folder=str(self._disk.folder))
+        if self.is_full:
             return
         self._writing = None
         if writing.error is not None:
@@ -193,6 +221,7 @@ class Wal:
             )
             raise self._failure from writing.error
         self._file = writing.file
+        self._saved = self._written
         self.synced = self._reaches
         for _ in range(self._removals_due):
             self._remove_obsolete_segment()
@@ -211,6 +240,8 @@ class Wal:
                 self.sync()
                 self._due = True
                 self.sync()
+            if self._writing is not None and self._writing.file is not None:
+                self._writing.file.close()  # It may have begun a segment before the disk was full.
             self._file.close()
             self._file = None
 
@@ -242,14 +273,23 @@ class Wal:
         return max(self._known.commit, 1)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        """Write term, vote and all pending changes before votes are requested or granted (§5.2). Raises `DiskFailed`."""
+        """Write term, vote and all pending changes before votes are requested or granted (§5.2). Raises `DiskFailed`.
+
+        On a full disk they are written later, so check `is_vote_saved` before relying on them.
+        """
         self._check()
         if self._writing is not None:
             self._writing.run()
             self.finish_write()
         self._known = State(term, votedForNodeId, self._known.commit)
-        self._start_write(due=False).run()
-        self.finish_write()
+        if not self.is_full:
+            self._start_write(due=False).run()
+            self.finish_write()
+
+    @property
+    def is_vote_saved(self) -> bool:
+        """Whether the current term and vote are on disk."""
+        return (self._known.term, self._known.vote) == (self._saved.term, self._saved.vote)
 
     def getCurrentTerm(self) -> int:
         return self._known.term
@@ -274,6 +314,7 @@ class Wal:
             # The current segment is completely on disk.
             opening = self._next_segment(self._numbers[-1] + 1, (self._numbers[-1], self._size), self._written, [])
         record = record_bytes(changes, self._numbers[-1], self._salt, self._records)
+        place = name_of(self._numbers[-1]), self._size
         self._size += len(record)
         self._records += 1
         self._promising = known or bool(self._pending)
@@ -282,7 +323,7 @@ class Wal:
         self._reaches = self._last_index()
         # Remove up to two segments for each new one, so that they don't pile up.
         self._removals_due = 2 if self._records == 2 else int(due)
-        self._writing = Write(self._disk, self._file, opening, record)
+        self._writing = Write(self._disk, self._file, opening, record, place)
         return self._writing
 
     def _next_segment(
@@ -354,7 +395,7 @@ class Wal:
         for name in segment_names:
             if name.endswith(PARTIAL):  # first, so that failed starts don't pile up files
                 self._remove(name)
-        opening = Write(self._disk, None, self._next_segment(number, before, self._known, repeated), b"")
+        opening = Write(self._disk, None, self._next_segment(number, before, self._known, repeated), b"", ("", 0))
         opening.run()
         if opening.error is not None:
             raise opening.error

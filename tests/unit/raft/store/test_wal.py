@@ -33,7 +33,7 @@ from tests.support.raft.power import Killed, PowerDisk
 
 FIXTURES = Path(__file__).parents[3] / "fixtures"
 Base = tuple[int, int] | None
-FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+BROKEN = OSError(errno.EIO, os.strerror(errno.EIO))
 
 
 def entry(index: int, term: int = 1) -> Entry:
@@ -448,14 +448,14 @@ def test_cached_data_of_a_failed_sync_is_rewritten_before_use(at: str, monkeypat
         file = wal._file
         assert file is not None
         write = type(file).write
-        disk.fail_with(FULL)
+        disk.fail_with(BROKEN)
 
         def written_at_least(
             self: object, data: bytes, write: Callable[..., None] = write, disk: PowerDisk = disk
         ) -> None:
             disk.fail_with(None)
             write(self, data)
-            disk.fail_with(FULL)
+            disk.fail_with(BROKEN)
 
         with monkeypatch.context() as patch:
             patch.setattr(type(file), "write", written_at_least)
@@ -569,8 +569,8 @@ def test_failed_starts_do_not_pile_up_files_and_leftovers_are_harmless(
     wal.sync()
     for _ in range(5):
         with monkeypatch.context() as patch:
-            patch.setattr("tests.support.raft.power._File.write", lambda *_: (_ for _ in ()).throw(FULL))
-            assert "No space left" in damaged(disk)
+            patch.setattr("tests.support.raft.power._File.write", lambda *_: (_ for _ in ()).throw(BROKEN))
+            assert "Input/output error" in damaged(disk)
     assert len(disk.names()) == 2
 
     def refuse(name: str) -> None:
@@ -746,7 +746,7 @@ def test_every_flipped_bit_is_found_or_harmless(disk: PowerDisk, again: bool, mo
     assert 0 < harmless < sum(disk.size(name) for name in disk.names()) * 4
 
 
-@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
+@pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 @pytest.mark.parametrize("attempt", ["sync", "vote", "second"])
 def test_failed_operation_is_not_retried(disk: PowerDisk, number: int, attempt: str) -> None:
     wal = opened(disk)
@@ -772,8 +772,50 @@ def test_failed_operation_is_not_retried(disk: PowerDisk, number: int, attempt: 
     assert after_power_cut(disk)[:3] == [entry(1), entry(2), entry(3)]
 
 
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
+@pytest.mark.parametrize("segment", [1, 10_000])
+@pytest.mark.parametrize("operation", [1, 2, 3, 4, 5, 6, 7])
+@pytest.mark.parametrize("has_reserve", [False, True])
+def test_write_goes_on_when_a_full_disk_has_room_again(
+    disk: PowerDisk, monkeypatch: pytest.MonkeyPatch, number: int, segment: int, operation: int, has_reserve: bool
+) -> None:
+    """The disk fills at each operation of a write in turn. A failed sync drops its pages."""
+    monkeypatch.setattr(wal_module, "SEGMENT_BYTES", segment)
+    wal = opened(disk)
+    filled(wal, 1)
+    wal.sync()
+    begin, operations = disk._begin, itertools.count(1)
+
+    def fill_at_operation(*arguments: str) -> bool:
+        if next(operations) == operation:
+            disk.fail_with(OSError(number, os.strerror(number)))
+        return begin(*arguments)
+
+    def make_room() -> bool:
+        if has_reserve:
+            disk.fail_with(None)
+        return has_reserve
+
+    monkeypatch.setattr(disk, "_begin", fill_at_operation)
+    disk.make_room = make_room
+    filled(wal, 2)
+    wal.sync()
+    assert wal.synced == (1 if wal.is_full else 2)
+    filled(wal, 3)
+    wal.setCurrentTerm(2, "a")
+    assert wal.is_vote_saved != wal.is_full
+    assert not (has_reserve and wal.is_full)
+    monkeypatch.setattr(disk, "_begin", begin)
+    disk.fail_with(None)
+    a_second_passes(wal)
+    a_second_passes(wal)
+    assert (wal.is_full, wal.is_vote_saved, wal.synced) == (False, True, 3)
+    found = after_power_cut(disk)
+    assert (found[:], found.getVotedForNodeId()) == ([entry(1), entry(2), entry(3)], "a")
+
+
 def test_disk_error_at_startup_is_reported(disk: PowerDisk) -> None:
-    disk.fail_with(FULL)
+    disk.fail_with(BROKEN)
     assert f"{disk.folder} cannot be opened: No space left" in damaged(disk)
 
 
@@ -1035,7 +1077,7 @@ def test_any_history_recovers_exactly_the_synced_state(
                 life.open()
                 for number, step in enumerate(steps):
                     if end.startswith("full") and number == kill_at:
-                        life.disk.fail_with(FULL)
+                        life.disk.fail_with(BROKEN)
                     try:
                         life.step(*step)
                     except DiskFailed:

@@ -1,0 +1,129 @@
+"""The reserve: files in the data folder that hold some space for the day when another program fills the disk.
+
+A write that the node can't do without deletes one piece and tries again. Each piece is a file of its own, so it also frees
+an inode, and a program that takes all free space gets only the rest of that piece.
+"""
+
+import asyncio
+import errno
+import os
+import sqlite3
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+import structlog
+
+from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster.messages import message
+
+log = structlog.get_logger()
+
+T = TypeVar("T")
+
+FOLDER = "reserve"
+PIECES, PIECE_BYTES = 32, 128 * 1024
+
+PIECES_FOR_START = 8
+"""A running node leaves these, so that it can be started again."""
+
+PIECES_FOR_CLEANUP = 24
+"""With only these left, the node takes no new tasks. They are for the changes that make room, such as `rm --data`."""
+
+REFILL_INTERVAL_S, IDLE_INTERVAL_S = 1.0, 5.0
+"""Seconds between two checks while pieces are missing, and while they are not."""
+
+_SQLITE_CODES = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
+"""SQLite reports an exceeded quota as an I/O error, and a lack of inodes as a file that it can't open."""
+
+
+def is_disk_full(error: BaseException | None) -> bool:
+    """Return whether the error may mean that there is no space, no inode or no quota left."""
+    if isinstance(error, sqlite3.Error):
+        return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE_CODES
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def release(data_folder: Path, keep: int = PIECES_FOR_START) -> bool:
+    """Delete one piece, unless only `keep` are left. Return whether that has made room."""
+    for number in reversed(range(keep, PIECES)):
+        with suppress(OSError):
+            (data_folder / FOLDER / str(number)).unlink()
+            return True
+    return False
+
+
+def with_reserve(data_folder: Path, write: Callable[[], T], keep: int = PIECES_FOR_START) -> T:
+    """Call `write`, and repeat it with one piece less while the disk is full. Raises its last error."""
+    while True:
+        try:
+            return write()
+        except (OSError, sqlite3.Error) as error:
+            if not (is_disk_full(error) and release(data_folder, keep)):
+                raise
+
+
+async def wait_for_room(step: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a step that would end the node with `StartFailed`, as long as the cause is a full disk."""
+    has_warned = False
+    while True:
+        try:
+            return await step()
+        except StartFailed as error:
+            if not is_disk_full(error.__cause__):
+                raise
+            if not has_warned:
+                log.warning("waiting for disk space", reason=error.detail)
+                has_warned = True
+        await asyncio.sleep(REFILL_INTERVAL_S)
+
+
+def refill(data_folder: Path) -> int:
+    """Write the missing pieces as far as they fit, and return how many there are."""
+    folder = data_folder / FOLDER
+    if (folder / str(PIECES - 1)).exists():
+        return PIECES
+    # A file system that compresses would need no space for zeros.
+    content = os.urandom(PIECE_BYTES)
+    for number in range(PIECES):
+        piece = folder / str(number)
+        try:
+            folder.mkdir(mode=0o700, exist_ok=True)
+            if not piece.exists():
+                piece.touch(mode=0o600)
+                piece.write_bytes(content)
+        except OSError:
+            with suppress(OSError):
+                piece.unlink()
+            return number
+    return PIECES
+
+
+class ReserveKeeper:
+    """Refills the reserve of `data_folder` once its disk has room again."""
+
+    def __init__(self, data_folder: Path) -> None:
+        self.data_folder = data_folder
+        self.problem = ""
+        """A message if the disk is full, and only `PIECES_FOR_CLEANUP` or fewer are left."""
+        self._pieces: int | None = None
+        """None until the first `check`, with which a node begins to keep a reserve."""
+
+    async def check(self) -> None:
+        self._pieces = await asyncio.to_thread(refill, self.data_folder)
+        is_low = self._pieces <= PIECES_FOR_CLEANUP
+        self.problem = message("health.data_full", folder=str(self.data_folder)) if is_low else ""
+
+    async def check_room_for_tasks(self) -> None:
+        """Raise `Unavailable` if the rest of the reserve is needed for other changes."""
+        if self._pieces is not None:
+            await self.check()
+        if self.problem:
+            raise Unavailable(self.problem)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await asyncio.sleep(IDLE_INTERVAL_S if self._pieces == PIECES else REFILL_INTERVAL_S)
+            await self.check()

@@ -1,0 +1,110 @@
+"""Another program fills the disk that has both the data folder and the downloads."""
+
+import asyncio
+import errno
+import itertools
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.files.steps import PATIENCE_S, ask, delete, download, gone, mounted, read
+from tests.support.nodes import Node
+from tests.support.processes import until
+from tests.support.servers.origin import serving
+
+_FILLERS = itertools.count()
+
+
+def fill(disk: Path, lacking: str) -> None:
+    """Take all free bytes or inodes."""
+    try:
+        while True:
+            with (disk / "other" / str(next(_FILLERS))).open("wb", buffering=0) as file:
+                while lacking == "bytes":
+                    file.write(bytes(1 << 20))
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+
+
+def empty(disk: Path) -> None:
+    for filler in (disk / "other").iterdir():
+        filler.unlink()
+
+
+@asynccontextmanager
+async def node_on_small_disk(disk: Path) -> AsyncIterator[Node]:
+    async with mounted(disk, "-t", "tmpfs", "-o", "size=30m,nr_inodes=400", "tmpfs"):
+        (disk / "other").mkdir()
+        node = Node("nas", disk.parent, "full-disk")
+        node.data, node.downloads = disk / "data", disk / "downloads"
+        try:
+            await node.start("--no-mdns")
+            await node.ready()
+            await ask(node, "PATCH", "/settings", {"min_free": 1_000_000})
+            yield node
+        finally:
+            await node.stop()
+
+
+async def refusal_on_full_disk(node: Node, method: str, path: str, bodies: Any) -> Any:
+    """Send changes until one is refused, while the other program takes whatever becomes free."""
+    for body in itertools.islice(bodies, 500):
+        await asyncio.to_thread(fill, node.data.parent, "bytes")
+        status, answer = await node.call(method, path, body)
+        if status == 503:
+            return answer
+    pytest.fail("nothing was refused")
+
+
+def large_tasks() -> Any:
+    return ({"url": f"http://127.0.0.1:9/{number}?{'x' * 3000}", "paused": True} for number in itertools.count())
+
+
+@pytest.mark.parametrize("lacking", ["bytes", pytest.param("inodes", marks=pytest.mark.slow)])
+async def test_node_restarts_on_a_full_disk_and_deletes_files(tmp_path: Path, lacking: str) -> None:
+    async with serving() as origin, node_on_small_disk(tmp_path / "disk") as node:
+        task = await download(node, origin.url("/bytes/8000000/large.bin"))
+        if lacking == "bytes":
+            assert "is full" in (await refusal_on_full_disk(node, "POST", "/tasks", large_tasks()))["detail"]
+        await node.stop()
+        await asyncio.to_thread(fill, node.data.parent, lacking)
+        await node.start("--no-mdns")
+        await node.ready()
+        await asyncio.to_thread(fill, node.data.parent, lacking)
+        status, content = await read(node, f"/tasks/{task['id']}/files/1")
+        assert (status, len(content)) == (200, 8_000_000)
+        await delete(node, task)
+        await gone(node.downloads / "large.bin")
+        if lacking == "inodes":
+            await asyncio.to_thread(empty, node.data.parent)
+        await download(node, origin.url("/bytes/1000/small.bin"))
+
+
+@pytest.mark.slow
+async def test_node_without_its_reserve_refuses_changes_and_goes_on_later(tmp_path: Path) -> None:
+    async with serving() as origin, node_on_small_disk(tmp_path / "disk") as node:
+        task = await download(node, origin.url("/bytes/1000/first.bin"))
+        limits = ({"origin_limits": {f"{number}.{'x' * 50}.example": 1}} for number in itertools.count())
+        assert "the disk is full" in (await refusal_on_full_disk(node, "PATCH", "/settings", limits))["detail"]
+        assert (await read(node, f"/tasks/{task['id']}/files/1"))[0] == 200
+
+        async def names_the_node() -> bool:
+            problems = (await ask(node, "GET", "/status"))["problems"]
+            return any(problem.startswith("nas ") and "data folder" in problem for problem in problems)
+
+        await until(names_the_node, "the status names the node", timeout=PATIENCE_S)
+        await asyncio.to_thread(empty, node.data.parent)
+
+        async def accepts_changes() -> bool:
+            return (await node.call("PATCH", "/settings", {"slots": 2}))[0] == 200
+
+        await until(accepts_changes, "the node accepts changes", timeout=PATIENCE_S)
+        second = await download(node, origin.url("/bytes/1000/second.bin"))
+        await node.kill()
+        await node.start("--no-mdns")
+        await node.ready()
+        assert (await ask(node, "GET", f"/tasks/{second['id']}"))["status"] == "completed"
