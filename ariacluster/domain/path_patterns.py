@@ -121,6 +121,14 @@ def extended(group: GroupSpec, added: Selection) -> GroupSpec:
     return replace(group, include=include, exclude=added.exclude, earlier=needed)
 
 
+def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
+    """Return the group with the files of another, as far as it doesn't exclude them."""
+    for added in selections_of(excluding(other, group.exclude)):
+        if not any(_contains(old, added) for old in selections_of(group)):
+            group = replace(group, earlier=(*group.earlier, added))
+    return group
+
+
 def excluding(group: GroupSpec, patterns: Collection[str]) -> GroupSpec:
     """Return the group without the files that match."""
     earlier = tuple(Selection(old.include, _joined(old.exclude, patterns)) for old in group.earlier)

@@ -134,6 +134,9 @@ class Plan:
     draft: Draft
     target: str | None = None
     """The nodes that the request wants as keepers, as in `deliver_to`."""
+    twins: list[Task] = field(default_factory=list)
+    """Other groups with the same source and folder on one of the keepers, which the known group absorbs. They come from
+    trips and merged clusters."""
     patch: TaskPatch = field(default_factory=TaskPatch)
     """The edit that a known group gets."""
     login: str = ""

@@ -178,12 +178,25 @@ class Groups:
         # The user may not even know of the group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, field="options")
+        self._absorb_twins(plan, known)
         added = Selection(tuple(request.include), tuple(request.exclude))
         # The patterns of a group that has had all its files must stay, so that a sync still compares those files.
         if known.state is TaskState.CANCELED and not any(copy.arrived_at for copy in known.copies):
             plan.group = replace(plan.group, include=added.include, exclude=added.exclude, earlier=())
         else:
             plan.group = path_patterns.extended(plan.group, added)
+
+    def _absorb_twins(self, plan: Plan, known: Task) -> None:
+        """Find the plan's `twins`, and give it their patterns and their number of copies."""
+        if not known.spec.urls:  # Two lists with one name have different links.
+            return
+        keepers, folders = set(self._keepers(plan)), self._folders
+        for other in self._groups_like(self.credentials.decrypt(known.spec)):
+            shares_keeper = not keepers.isdisjoint(keeping_folders(other, folders))
+            if other.id != known.id and other.spec.path == known.spec.path and shares_keeper:
+                plan.twins.append(other)
+                plan.group = path_patterns.united(plan.group, _group_of(other.spec))
+                plan.spec = replace(plan.spec, copies=plan.spec.copies or other.spec.copies)
 
     async def _plan_folder(self, plan: Plan, request: GroupCreate, requested: GroupSpec, by_owner: bool) -> None:
         path_patterns.check(plan.group)
@@ -193,6 +206,7 @@ class Groups:
         await self._compare(plan, await self._list(plan, request), requested)
 
     async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
+        self._absorb_twins(plan, group)
         plan.group = path_patterns.excluding(plan.group, exclude)
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
@@ -237,13 +251,17 @@ class Groups:
         """Return the one of `groups` that a request synchronizes; None if it needs one of its own."""
         folders = self._folders
         targets = set(named_folders(target, folders))
-        kept = (group for group in groups if not targets.isdisjoint(keeping_folders(group, folders)))
+        kept = [group for group in groups if not targets.isdisjoint(keeping_folders(group, folders))]
+        if kept:
+            # Of two groups in one folder, the one with the later listing has the newer files.
+            twins = (group for group in kept if group.spec.path == kept[0].spec.path)
+            return max(twins, key=lambda group: _group_of(group.spec).listing.listed_at)
         # A removed node may come back, and a download of the current files must not replace those that it has kept.
         sources = [group for group in groups if not _has_lost_its_keepers(group, folders)]
         if self.replica.standalone:  # The files of other nodes are out of reach.
             sources = [group for group in sources if group.copy_in(self.replica.folder)]
         alike = (group for group in sources if _has_same_selection(group.spec, spec))
-        return next(kept, None) or next(alike, None)
+        return next(alike, None)
 
     def _groups_like(self, spec: TaskSpec) -> list[Task]:
         """Return the groups with this link, and with this user, name and `dir` if they are given; the oldest first."""
@@ -286,8 +304,8 @@ class Groups:
         task_validation.validate_folder(plan.spec.path, "name")
         task_validation.validate_size(self.credentials.encrypt(plan.spec))
         placed = replace(plan.spec, deliver_to=plan.target)
-        refusal = refuse_taken_folder(self.replica.state, placed) if self._new_keepers(plan) else None
-        if refusal and refusal.task != plan.id:
+        ignored = [plan.id, *(twin.id for twin in plan.twins)]
+        if self._new_keepers(plan) and (refusal := refuse_taken_folder(self.replica.state, placed, ignored)):
             raise Duplicate(refusal.detail, field="name", task=refusal.task)
 
     # -- keepers ------------------------------------------------------------------------------------------------
@@ -297,7 +315,8 @@ class Groups:
         return folders_of(self.replica.state.members)
 
     def _old_keepers(self, plan: Plan) -> list[str]:
-        return keeping_folders(plan.known, self._folders) if plan.known else []
+        groups = [plan.known, *plan.twins] if plan.known else []
+        return list(dict.fromkeys(folder for group in groups for folder in keeping_folders(group, self._folders)))
 
     def _new_keepers(self, plan: Plan) -> list[str]:
         """Return the targets that don't keep the group, or may not stay keepers: `copies` may choose another folder before
@@ -344,7 +363,8 @@ class Groups:
         """Run the group again if that has a purpose. Otherwise, only edit it."""
         assert plan.known is not None
         target = plan.target if self._new_keepers(plan) else None
-        must_run = bool(target) or plan.changes_files or plan.known.state in INACTIVE or self._is_cut_off(plan.known)
+        is_stuck = plan.known.state in INACTIVE or self._is_cut_off(plan.known)
+        must_run = bool(target or plan.twins) or plan.changes_files or is_stuck
         if must_run:
             plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
         # A user may have edited the group while it was listed.
@@ -354,9 +374,10 @@ class Groups:
         spec = self.credentials.decrypt(self.submissions.patched(current, plan.patch, plan.login))
         if must_run and not spec.urls:  # the entries have the rest now
             spec = replace(spec, headers=(), options=shared_options(spec.options))
-        stored = await self._stored(plan, replace(spec, group=plan.group))
+        stored = await self._stored(plan, replace(spec, group=plan.group, copies=spec.copies or plan.spec.copies))
         if must_run:
-            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused))
+            twins = tuple(twin.id for twin in plan.twins)
+            await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 

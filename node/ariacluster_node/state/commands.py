@@ -275,6 +275,8 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """The nodes that become further keepers."""
     paused: bool = False
     """The group waits until it is resumed. One that is paused stays so in any case."""
+    absorbs: tuple[str, ...] = ()
+    """The ids of groups with the same source and folder. They leave the list, and this one gets their keepers and files."""
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):

@@ -14,11 +14,11 @@ from ariacluster_node.state.commands import Outcome, Refusal
 from ariacluster_node.state.file_locations import Folders, copies_with_files, folders_of, keeping_folders, named_folders
 
 
-def refuse_taken_folder(state: ClusterState, spec: TaskSpec) -> Outcome:
-    """Refuse a new group if one of its targets keeps another group under the same path."""
+def refuse_taken_folder(state: ClusterState, spec: TaskSpec, ignored: Collection[str] = ()) -> Outcome:
+    """Refuse a group if one of its targets keeps another under the same path, except those with the `ignored` ids."""
     folders = folders_of(state.members)
     targets = set(named_folders(spec.deliver_to, folders))
-    for other in (state.tasks[task_id] for task_id in sorted(state.groups)):
+    for other in (state.tasks[task_id] for task_id in sorted(state.groups) if task_id not in ignored):
         if other.spec.path == spec.path and not targets.isdisjoint(keeping_folders(other, folders)):
             return Refusal("duplicate", message("group.folder_taken", folder=spec.path, id=other.id), other.id)
     return None

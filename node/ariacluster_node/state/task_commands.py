@@ -61,7 +61,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
-from ariacluster_node.state.file_locations import Folders, folders_of, named_folders, target_folders
+from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders, target_folders
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 
@@ -364,6 +364,10 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
     folders = folders_of(state.members)
     task = keepers.with_heirs(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
+    for twin_id in command.absorbs:
+        if twin_id != task.id and (twin := state.tasks.get(twin_id)) and _is_same_group(twin.spec, new):
+            task = keepers.with_keepers(task, keeping_folders(twin, folders))
+            state.drop(twin)
     _run_again(state, keepers.with_keepers(task, named_folders(command.deliver_to, folders)), at)
     return _pause(state, state.tasks[task.id], Pause(task.id), at) if is_paused else None
 

@@ -144,3 +144,14 @@ async def test_model_of_a_removed_keeper_is_downloaded_again(tmp_path: Path, mod
         assert preview["group"] is None, "adding the link makes a download of its own"
         synced = await completed(nas, f"/groups/{group}/sync", {})
         assert (keepers(synced), stored(nas, model)) == ([nas.name], MODEL)
+
+
+async def test_two_downloads_become_one_when_they_get_a_common_keeper(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    first = await add(nas, model, include=["*Q8*", "*.json"])
+    second = await add(laptop, model, include=["*Q4*", "*.json"], defaults=HERE)
+    model.commit(updated := MODEL | {"config.json": b"{1}"})
+    both = await add(nas, model, include=["*.json"], replace=True, defaults={"deliver_to": "all"})
+    assert (both["task"]["id"], keepers(both)) == (second["task"]["id"], [nas.name, laptop.name])
+    assert (await nas.get(f"/tasks/{first['task']['id']}"))[0] == 404
+    assert [stored(nas, model), stored(laptop, model)] == [updated, updated]

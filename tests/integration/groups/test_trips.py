@@ -130,3 +130,26 @@ async def test_nas_finishes_its_model_and_the_waiting_downloads_while_both_lapto
             assert stored(nas, model) == MODEL
         assert {task["status"] for task in await cluster.finished([model_id, *ids])} == {"completed"}
         await processes.until(lambda: all(stored(node, model) == MODEL for node in laptops), "all have it", timeout=40)
+
+
+@pytest.mark.slow
+async def test_model_that_was_added_on_a_trip_and_at_home_becomes_one_download_with_its_next_update(
+    tmp_path: Path,
+) -> None:
+    async with home(tmp_path, 1) as cluster, hub("org/model", MODEL) as model:
+        nas, laptop = cluster.nodes
+        async with frozen(nas):
+            await get(laptop, model)
+            await laptop.stop()
+        model.commit(second := MODEL | {"config.json": b"{2}"})
+        await get(nas, model, "--copies", "all")
+        await laptop.start("--no-mdns", "--machine", "laptop")
+        await laptop.ready()
+        await synced(laptop)
+        assert (len((await nas.get("/tasks"))[1]), stored(nas, model)) == (2, second)
+
+        model.commit(third := MODEL | {"config.json": b"{3}", "shard-1": b"3"})
+        await get(laptop, model, "--replace")
+        assert (len((await nas.get("/tasks"))[1]), stored(nas, model), stored(laptop, model)) == (1, third, third)
+        await run(laptop, "rm", "model", "--data", "--yes")
+        await processes.until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
