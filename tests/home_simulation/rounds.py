@@ -302,7 +302,7 @@ class Round(Timeline):
         patch.setattr(pysyncobj.syncobj, "monotonicTime", lambda: self.loop.now)
         patch.setattr(consensus, "RaftThread", InlineRaftThread)
         patch.setattr(thread, "Sockets", lambda on_work, *_: Sockets(current_node(), on_work))
-        patch.setattr(thread, "Disk", lambda _: current_node().machine.log_disk)
+        patch.setattr(thread, "Disk", lambda *_: current_node().machine.log_disk)
         patch.setattr(logind, "watch_sleep", watch_sleep)
         compacting = partial(consensus.PySyncObjConsensus, compact_entries=COMPACT_ENTRIES)
         patch.setattr(node_module, "PySyncObjConsensus", compacting)
