@@ -256,6 +256,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     reason_code: str = ""
     reason_values: Values = {}
     unsynced: bool = False
+    spared_keepers: list[str] = []
+    """While the responding node has no leader: the names of the other nodes that keep the files. Deleting the task there, or
+    pausing a group, doesn't affect them."""
     group: GroupResource | None = None
     worker_id: str | None = None
 

@@ -410,7 +410,11 @@ async def _run_action(
         size = sum(task.stored_bytes for task in found)
         refs = [task.id for task in found]  # a name may mean another task by the time of the answer
         names = [f"{task.name}  {describe_task(task)}" for task in found]
-        confirm_or_exit(invocation.output, names, _question(action, plural(len(found), "task"), size), yes)
+        question = _question(action, plural(len(found), "task"), size)
+        if all(task.spared_keepers for task in found):
+            spared = sorted({name for task in found for name in task.spared_keepers})
+            question = f"Delete the files on this node? While it has no leader, those on {', '.join(spared)} stay."
+        confirm_or_exit(invocation.output, names, question, yes)
 
     async def run_one(client: NodeClient, ref: str) -> Any:
         if action.name in ("remove", "delete"):

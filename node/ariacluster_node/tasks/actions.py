@@ -21,19 +21,17 @@ from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
 from ariacluster_node.state.file_locations import (
-    Folders,
     copies_with_files,
     folders_of,
     keeping_folders,
     occupied_folders,
-    other_keepers,
     size_of,
 )
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
-from ariacluster_node.tasks.resources import TaskResources, keeping_nodes
+from ariacluster_node.tasks.resources import TaskResources, keeping_nodes, spared_keepers
 from ariacluster_node.tasks.submit import Submissions, refuse_group
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
@@ -165,15 +163,13 @@ class TaskActions:
         """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
         task = self.find(task_id)
         sizes = await self.stored_sizes([task.id] if data else [])
-        spared = self._spared_folders(task, folders_of(self._replica.state.members)) if data else []
+        folders = folders_of(self._replica.state.members)
+        spared = spared_keepers(self._replica, task, folders)
         await self._replica.change(Remove(task.id, data))
-        if spared:
-            folders = folders_of(self._replica.state.members)
-            nodes = [folders[folder].node_for(task).name for folder in spared]
-            return to_text(message("standalone.deleted_here", id=task.id, nodes=nodes))
+        if data and spared:
+            return to_text(message("standalone.deleted_here", id=task.id, nodes=spared))
         if not (data and (task.result or sizes)):
             return f"Task {task.id} removed"
-        folders = folders_of(self._replica.state.members)
         bound = "" if task.result else "up to "
         sentences = [
             f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])})"
@@ -188,16 +184,11 @@ class TaskActions:
         folders = folders_of(state.members)
         async for task_id in in_turns(task_ids):
             if (task := state.tasks.get(task_id)) and (task.result or (task.listing and task.attempt)):
-                occupied = [self._replica.folder] if self._spared_folders(task, folders) else occupied_folders(task)
+                occupied = occupied_folders(task)
+                if spared_keepers(self._replica, task, folders):
+                    occupied = [self._replica.folder]
                 sizes.update({folder: size_of(task) for folder in occupied if folder in folders})
         return sizes
-
-    def _spared_folders(self, task: Task, folders: Folders) -> list[str]:
-        """Return the other keepers whose files stay if this node deletes the task without a leader."""
-        replica = self._replica
-        if replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder):
-            return other_keepers(task, replica.folder, folders)
-        return []
 
     def find(self, task_id: str) -> Task:
         """Return a task by its id or a unique prefix of it, or a group by its name. Raises `TaskNotFound` or `Conflict`."""

@@ -54,6 +54,10 @@ class TaskResources:
                 fields |= _download_progress(task, group, progress)
         if task.id in self._replica.unsynced:
             fields["unsynced"] = True
+        if spared := spared_keepers(self._replica, task, self._folders):
+            fields["spared_keepers"] = spared
+            if task.listing and task.state is TaskState.PAUSED and task.id in self._replica.unsynced:
+                reason = message("standalone.paused_here", nodes=spared)
         if self._is_cut_off(task):
             reason, fields["can_retry_copies"] = "standalone.cut_off", True
         reason = reason or self._reason(task, progress)
@@ -91,21 +95,12 @@ class TaskResources:
         senders = [task.node] if task.assigned_to else [member.id for member in senders_of(task, self._folders)]
         return not any(self._node_status.is_reachable(node) for node in senders if node)
 
-    def _unaware_keepers(self, task: Task) -> list[str]:
-        """Return the names of the other keepers of a task that this node has changed without a leader."""
-        if task.id not in self._replica.unsynced or task.id not in self._replica.committed.tasks:
-            return []
-        others = other_keepers(task, self._replica.folder, self._folders)
-        return [self._folders[folder].node_for(task).name for folder in others]
-
     def _reason(self, task: Task, progress: Progress | None) -> str:
         """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
             if self._replica.standalone and not self._replica.runs_alone(task.id):
                 return "waiting.cluster"
             return placement.explain(self._state, task, self._candidates, self._now)
-        if task.listing and task.state is TaskState.PAUSED and (others := self._unaware_keepers(task)):
-            return message("standalone.paused_here", nodes=others)
         if task.seeding:
             code = "seeding.active" if progress else "seeding.waiting"
             uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
@@ -120,6 +115,13 @@ class TaskResources:
 def keeping_nodes(group: Task, folders: Folders) -> list[Member]:
     """Return one node for each download folder that keeps the group."""
     return [folders[folder].node_for(group) for folder in keeping_folders(group, folders)]
+
+
+def spared_keepers(replica: Replica, task: Task, folders: Folders) -> list[str]:
+    """Return the names of the nodes that keep their files if this node deletes the task now; see `standalone`."""
+    if not (replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder)):
+        return []
+    return [folders[folder].node_for(task).name for folder in other_keepers(task, replica.folder, folders)]
 
 
 def _download_progress(task: Task, group: GroupResource, progress: Progress | None) -> dict[str, Any]:

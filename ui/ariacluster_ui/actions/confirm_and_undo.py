@@ -63,6 +63,8 @@ class OneTask(NamedTuple):
         key, text, places = f"task.ask.{action}", "text", self.task.locations or self.task.damaged
         if action == "remove" and self.task.has_lost_files:
             text = "text_lost"
+        elif action == "delete" and self.task.spared_keepers:
+            text = "text_alone"
         elif self.task.group and not places:
             text = "text_group"
         elif action in ("remove", "cancel") and (self.task.result or places):
@@ -71,7 +73,7 @@ class OneTask(NamedTuple):
             text = "text_offline"
         size = format_size(self.task.stored_bytes)
         nodes = ", ".join(place.node.name for place in places) or self.task.node_name
-        text = t(f"{key}.{text}", size=size, node=nodes)
+        text = t(f"{key}.{text}", size=size, node=nodes, others=", ".join(self.task.spared_keepers))
         return Confirmation(t(key), text, t(f"{key}.yes"), t("task.ask.no"), self.task.stored_bytes, self)
 
 
