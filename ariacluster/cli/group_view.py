@@ -1,5 +1,6 @@
 """The files of a folder before it is added, and its changes since, and the state of each file."""
 
+import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -10,7 +11,7 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
 from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
-from ariacluster.protocol.resources import TaskFileResource
+from ariacluster.protocol.resources import SkippedResource, TaskFileResource
 from ariacluster.units import format_count, format_size, plural
 
 MISSING_ICON = Icon("!", "yellow")
@@ -71,7 +72,24 @@ def file_lines(files: Sequence[TaskFileResource]) -> list[Text]:
     return lines
 
 
-def note_renamed(output: Output, changes: Changes) -> None:
+def skipped_lines(skipped: SkippedResource) -> list[str]:
+    """Return a line for each skipped entry, with its reason."""
+    lines = [f"{entry.path or '.'}: {entry.reason}" for entry in skipped.entries]
+    if more := skipped.count - len(skipped.entries):
+        lines.append(f"… and {format_count(more)} more")
+    return lines
+
+
+def note_odd_entries(output: Output, changes: Changes) -> None:
+    """Name the entries that are skipped or renamed."""
+    for line in skipped_lines(changes.skipped):
+        output.say(f"Skipped {line}")
+    if count := changes.skipped.blocking_count:
+        options = " ".join(f"--exclude {shlex.quote(pattern)}" for pattern in changes.skipped.accept_with)
+        output.say(
+            f"Warning: files may be missing at {plural(count, 'place')}, so the folder won't count as completed. "
+            f"To accept that, add: {options}"
+        )
     if count := changes.renamed.count:
         paths = ", ".join(changes.renamed.paths) + (", …" if count > len(changes.renamed.paths) else "")
         output.say(f"Not all names on the server can be used. Renaming {plural(count, 'file')} to: {paths}")

@@ -7,6 +7,7 @@ from datetime import datetime
 from rich.text import Text
 
 from ariacluster import units
+from ariacluster.cli.group_view import skipped_lines
 from ariacluster.cli.output import PIPE_WIDTH
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
@@ -342,6 +343,7 @@ def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
         ("revision", group.revision),
         ("include", shlex.join(group.include)),
         ("exclude", shlex.join(group.exclude)),
+        *(("" if number else "skipped", line) for number, line in enumerate(skipped_lines(group.skipped))),
     ]
 
 

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from ariacluster.domain.skipped import Skipped
+
 PAGE_ENTRIES = 10_000
 """Entries in each page but the last. A page is the most that a node holds of a listing at a time."""
 
@@ -57,6 +59,8 @@ class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_de
     """Its entries contain logins, tokens or secret headers, which a new proxy could read."""
     replace_asked_at: int = 0
     """The `listed_at` of the latest request with `replace`; see `Naming.replace_asked_at`."""
+    skipped: Skipped = Skipped()
+    """The entries of the source that it lacks."""
 
 
 def numbers_of_page(index: int) -> range:

@@ -15,6 +15,7 @@ from operator import xor
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.skipped import REST, Skipped, SkippedEntry
 from ariacluster.domain.task import GroupSpec, Selection
 
 MAX_CHARS = 16_000
@@ -22,6 +23,9 @@ MAX_CHARS = 16_000
 
 MAX_SELECTIONS = 16
 """Each path of a listing is compared with all of them."""
+
+MAX_ACCEPTING_CHARS = 350
+"""The command with these patterns must fit into the error of a task."""
 
 _TOKEN = re.compile(r"\[!?+.[^]]{0,100}]|.", re.DOTALL)
 _RANGE = re.compile(r"(.)(?:-(.))?", re.DOTALL)
@@ -41,8 +45,8 @@ def escape(path: str) -> str:
     return _SPECIAL.sub(r"[\g<0>]", path)
 
 
-def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
-    """Return a function that tells whether one of the patterns matches a path.
+def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str], bool]:
+    """Return a function that tells whether one of the patterns matches a path, `or_below` it could match something.
 
     `fnmatch` can take quadratic time. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which
     reads a path once: each bit stands for a position in a pattern.
@@ -60,15 +64,15 @@ def matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
     bounds, in_sets = _index_sets({token: bits for token, bits in positions.items() if len(token) > 1})
 
     @lru_cache(10_000)
-    def accepting(char: str) -> int:
+    def positions_for(char: str) -> int:
         return positions.get(char, 0) | positions.get("?", 0) | in_sets[bisect(bounds, ord(char)) - 1]
 
     def matches(path: str) -> bool:
         reached = starts
         for char in f"{path}/":
-            if not (reached := (reached & accepting(char)) << 1 | reached & stars):
+            if not (reached := (reached & positions_for(char)) << 1 | reached & stars):
                 break
-        return bool(reached & ends)
+        return bool(reached if or_below else reached & ends)
 
     return matches
 
@@ -106,6 +110,32 @@ def group_selector(group: GroupSpec) -> Callable[[str], bool]:
     if len(selectors) == 1:
         return selectors[0]
     return lambda path: any(is_selected(path) for is_selected in selectors)
+
+
+def folder_selector(group: GroupSpec) -> Callable[[str], bool]:
+    """Return a function that tells whether a path, or anything below it, may belong to a group."""
+    selections = [
+        (matcher(selection.include or ["*"], or_below=True), matcher(selection.exclude))
+        for selection in selections_of(group)
+    ]
+    return lambda path: (
+        not path or any(may_include(path) and not excludes(path) for may_include, excludes in selections)
+    )
+
+
+def acceptor(group: GroupSpec) -> Callable[[SkippedEntry], bool]:
+    """Return a function that tells whether the user does without the files that a skipped entry may hide."""
+    # A pattern for hidden files, such as `*/.*`, would match the three dots, too.
+    matches = matcher(pattern for pattern in group.exclude if pattern.endswith((REST, "/*")))
+    return lambda entry: matches(entry.rest)
+
+
+def accepting(skipped: Skipped) -> list[str]:
+    """Return the `exclude` patterns that accept all blocking entries: one for each, unless they are too many."""
+    blocking = [entry for entry in skipped.first if entry.is_blocking]
+    patterns = list(dict.fromkeys(escape(entry.rest) for entry in blocking))
+    is_too_long = len(" --exclude ".join(patterns)) > MAX_ACCEPTING_CHARS
+    return [REST, f"*/{REST}"] if is_too_long or len(blocking) < skipped.blocking_count else patterns
 
 
 def extended(group: GroupSpec, added: Selection) -> GroupSpec:

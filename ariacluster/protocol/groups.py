@@ -7,13 +7,14 @@ import msgspec
 
 from ariacluster.messages import Values
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import SkippedResource, TaskResource
 
 LISTING_TIMEOUT_S = 600.0
 """A node gives up a listing after this time, so clients must wait longer than for other requests."""
 
 MAX_TREE_ENTRIES = 5_000
 MAX_NAMED_PATHS = 100
+MAX_NAMED_SKIPPED = 1_000
 
 
 class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -75,6 +76,8 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     mixed_count: int = 0
     dropped: Paths = Paths()
     """Files that were not downloaded and leave the group, because they are excluded or gone from the source."""
+    skipped: SkippedResource = SkippedResource()
+    """Entries of the source that can't be read or saved."""
 
 
 class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,9 +10,11 @@ from datetime import date, datetime
 
 import msgspec
 
+from ariacluster.domain import path_patterns
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
+from ariacluster.domain.skipped import Skipped
 from ariacluster.domain.task import Copies
-from ariacluster.messages import Values, message
+from ariacluster.messages import Values, message, text_fields
 from ariacluster.protocol.problems import Problem
 from ariacluster.units import format_size
 
@@ -142,6 +144,38 @@ class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
     reason_values: Values = {}
 
 
+class SkippedEntryResource(msgspec.Struct, frozen=True, kw_only=True):
+    """A file or folder that is missing from a listing, or a folder of which a part is."""
+
+    path: str
+    """Relative to the group's folder; empty for that folder itself."""
+    is_blocking: bool
+    """Files may be missing because of it, so the group can't complete until you accept that or a sync can read it."""
+    reason: str
+    reason_code: str = ""
+    reason_values: Values = {}
+
+
+class SkippedResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The entries of a folder that its listing has skipped."""
+
+    count: int = 0
+    blocking_count: int = 0
+    entries: list[SkippedEntryResource] = []
+    """The blocking ones come first. A task names about 15, and the response to a preview, add or sync up to 1,000."""
+    accept_with: list[str] = []
+    """Sync the group with these patterns as `exclude` to let it complete without the blocking entries."""
+
+    @classmethod
+    def of(cls, skipped: Skipped) -> "SkippedResource":
+        entries = [
+            SkippedEntryResource(path=entry.path, is_blocking=entry.is_blocking, **text_fields("reason", entry.reason))
+            for entry in skipped.first
+        ]
+        patterns = path_patterns.accepting(skipped)
+        return cls(count=skipped.count, blocking_count=skipped.blocking_count, entries=entries, accept_with=patterns)
+
+
 class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     """The files of a group. `GET /tasks/{id}/files` has the state of each."""
 
@@ -158,6 +192,7 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     """The commit of the latest listing, if any."""
     include: list[str] = []
     exclude: list[str] = []
+    skipped: SkippedResource = SkippedResource()
 
 
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):

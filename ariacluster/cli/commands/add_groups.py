@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, describe_files, listing_spinner, note_renamed, preview_lines
+from ariacluster.cli.group_view import change_lines, describe_files, listing_spinner, note_odd_entries, preview_lines
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import can_ask, confirm
@@ -119,7 +119,7 @@ class GroupAdder:
         output = self.output
         with listing_spinner(output):
             result = await (client.preview_group(request) if self.dry_run else client.add_group(request))
-        note_renamed(output, result.changes)
+        note_odd_entries(output, result.changes)
         if isinstance(result, GroupPreview):
             await self._report_preview(client, request, result)
             return

@@ -10,7 +10,7 @@ from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task as task_commands
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, file_lines, listing_spinner, note_renamed
+from ariacluster.cli.group_view import change_lines, file_lines, listing_spinner, note_odd_entries
 from ariacluster.cli.progress_view import watch_tasks
 from ariacluster.cli.task_options import ExcludeOption, ReplaceOption, WatchOption
 from ariacluster.cli.task_selection import find_task
@@ -104,14 +104,15 @@ async def sync(
 ) -> int:
     """Compare a group with its source, and download the new, failed and missing files. Nothing is deleted.
 
-    `--exclude` lets a group complete without files that keep failing. It also works for a named list of links.
+    `--exclude` lets a group complete without files that keep failing, or that its listing can't read. It also works for a
+    named list of links.
     """
     output = invocation.output
     request = SyncRequest(replace=replace_changed, exclude=exclude or [], dry_run=dry_run, force=force)
     async with invocation.client() as client:
         with listing_spinner(output):
             result = await client.sync_group(ref, request)
-        note_renamed(output, result.changes)
+        note_odd_entries(output, result.changes)
         if output.for_people:
             output.lines(change_lines(result.changes, replace=replace_changed))
         elif output.format == "ndjson":

@@ -197,6 +197,8 @@ class Aria2Downloader:
     def _register(self, job: Aria2Job, session: Session | None) -> _Running:
         """Note a job before aria2 gets it: the download may finish before the response arrives."""
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
+        if job.folder_spec:
+            session.cookies = self._network.group_cookies.of(job.folder_spec)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
         uplinks = DownloadUplinks(self._balancer, job.group_id or job.gid, self._notify)

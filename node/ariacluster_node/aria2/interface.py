@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task
+from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task, TaskSpec
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.storage.interface import StagedFile
@@ -99,6 +99,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """With `seed_only`: the bytes from which aria2 continues to count."""
     group_id: str = ""
     """For a large file of a group: the id of its task, for which relays are chosen."""
+    folder_spec: TaskSpec | None = None
+    """For a large file of a folder: the request for that folder, whose cookies it shares."""
     group: Task | None = None
     """Makes it the job for a whole group, which `GroupDownloads` runs instead of aria2."""
     in_order: bool = False

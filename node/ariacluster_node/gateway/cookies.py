@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from yarl import URL
 
+from ariacluster.credential_detection import LOGIN_OPTIONS, ROUTE_OPTIONS
+from ariacluster.domain.task import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of
 
 MAX_COOKIES = 300
@@ -19,6 +21,11 @@ MAX_COOKIES = 300
 
 MAX_COOKIE_CHARS = 8192
 """Twice the limit of browsers."""
+
+MAX_GROUPS = 16
+"""Groups whose cookies are kept. One that has lost them logs in again."""
+
+_SESSION_OPTIONS = LOGIN_OPTIONS | ROUTE_OPTIONS | {"header"}
 
 
 class _Cookie(NamedTuple):
@@ -64,6 +71,37 @@ class Cookies:
             if wanted.startswith(f"{path.removesuffix('/')}/")
             if now < cookie.expires and (url.scheme == "https" or not cookie.is_secure)
         ]
+
+
+class GroupCookies:
+    """The cookies that the listing of a folder and the downloads of its files share, so that they log in only once.
+
+    They are kept by link, secrets and route. So only a request that could log in by itself gets them.
+    """
+
+    def __init__(self) -> None:
+        self._by_request: dict[str, Cookies] = {}
+
+    def of(self, group: TaskSpec) -> Cookies:
+        """Return the cookies of a group whose secrets are decrypted."""
+        return self._keep(group, self._by_request.get(_key_of(group)))
+
+    def renew(self, group: TaskSpec) -> Cookies:
+        """Start without cookies, because those of an earlier listing may belong to a session that has ended."""
+        return self._keep(group, None)
+
+    def _keep(self, group: TaskSpec, known: Cookies | None) -> Cookies:
+        key = _key_of(group)
+        self._by_request.pop(key, None)
+        self._by_request[key] = cookies = Cookies() if known is None else known
+        if len(self._by_request) > MAX_GROUPS:
+            del self._by_request[next(iter(self._by_request))]
+        return cookies
+
+
+def _key_of(group: TaskSpec) -> str:
+    options = sorted(item for item in group.options.items() if item[0] in _SESSION_OPTIONS)
+    return repr((group.urls, group.headers, options))
 
 
 def _split_pair(text: str) -> tuple[str, str]:

@@ -51,6 +51,7 @@ _OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
 
 _INDEX = re.compile(
     rb"""<(?:title|h1)[^<>]{0,99}>\s*+(?:Index\ of|Directory\ listing\ (?:for|of))\ /  # nginx, Apache, Python, rclone
+    | <title>[\w.:-]{1,260}\ -\ /[^<>]{0,4096}+</title></head><body><H1>  # IIS
     | href="\?C=N(?:;|&amp;)O=[AD]  # Apache with a header of its own
     | <style[^<>]{0,99}>\s*+\*\ \{\s*+padding:\ 0;[^<]{0,200}(?-i:optimizespeed);\s*+background-color:\ \#f
       # Caddy's title is only the folder's name, so its style sheet must tell""",

@@ -28,6 +28,7 @@ from ariacluster.domain.errors import ConfigError
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import ip_of, is_local, is_own_name, is_this_machine
+from ariacluster_node.gateway.cookies import GroupCookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -132,6 +133,7 @@ class Network:
         self.proxies = proxies or ProxySettings()
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
         self.block_bytes = MAX_BLOCK_BYTES
+        self.group_cookies = GroupCookies()
         self._lookup = lookup
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}

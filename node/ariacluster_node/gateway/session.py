@@ -282,7 +282,8 @@ class Session:
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
         self.check_redirect: Callable[[str], None] = lambda _: None
         """Gets the target of each redirect before it is requested. May raise `GatewayError`."""
-        self._cookies = Cookies()
+        self.cookies = Cookies()
+        """Those that servers have set. The sessions of one folder share them."""
         self._servers: dict[tuple[str, str], _Server] = {}
         """By the start of a link, and the referer."""
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
@@ -402,7 +403,7 @@ class Session:
             middlewares=(digest,) if digest else (),
         )
         if fields := raw.headers.getall("Set-Cookie", ()):
-            self._cookies.store(url, fields, self.clock.now() / 1000)
+            self.cookies.store(url, fields, self.clock.now() / 1000)
         return raw
 
     def _login(self, link: str, url: str) -> bytes:
@@ -448,7 +449,7 @@ class Session:
 
     def _headers(self, server: _Server, url: URL, extra: Mapping[str, str]) -> CIMultiDict[str]:
         headers = server.headers.copy()
-        if self._cookies and (received := self._cookies.pairs_for(url, self.clock.now() / 1000)):
+        if self.cookies and (received := self.cookies.pairs_for(url, self.clock.now() / 1000)):
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]

@@ -429,6 +429,8 @@ class HttpSmallFiles:
         """Implement `SmallFileClients`."""
         spec = request.spec
         session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers)
+        if spec.group and spec.urls:
+            session.cookies = self._network.group_cookies.of(spec)
         return _Client(session, self._balancer, request)
 
 

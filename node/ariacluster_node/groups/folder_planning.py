@@ -6,17 +6,22 @@ from itertools import accumulate
 
 from msgspec.structs import replace
 
+from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.listing import Entry
+from ariacluster.domain.skipped import SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskState
 from ariacluster.domain.url_parser import split
+from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.plan import Plan
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.paths import MAX_SHOWN_CHARS, shown
+from ariacluster_node.sources.walk import MAX_REASON_CHARS
 from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.tasks.listings import file_spec
 
@@ -30,6 +35,8 @@ class FolderPlanner:
         self._origin_probe = origin_probe
         self._is_requested = path_patterns.group_selector(requested)
         self._is_selected = path_patterns.group_selector(plan.group)
+        self._may_be_selected = path_patterns.folder_selector(plan.group)
+        self._is_accepted = path_patterns.acceptor(plan.group)
         self._is_known = bytearray(listing.entries.next_number)
         """For each number in the listing, whether the group has an entry with this path."""
         self._relinked_count = 0
@@ -41,16 +48,29 @@ class FolderPlanner:
         plan = self._plan
         async for page in downloaded.pages(plan.known):
             await self._add_page(page)
+        async for skipped in in_turns(self._listing.entries.skipped()):
+            self._skip(skipped)
+        unusable_count = 0
         async for number, listed in in_turns(self._listing.entries):
+            if not self._is_known[number] and self._is_selected(listed.path):
+                if problem := self._problem_of(listed):
+                    self._skip(SkippedEntry(shown(listed.path), problem, is_blocking=True))
+                    unusable_count += 1
+                    continue
+                plan.count_new(listed)
+                plan.draft.append_new(_without_login(listed))
             if self._is_requested(listed.path):
                 plan.select(listed)
-            if not self._is_known[number] and self._is_selected(listed.path):
-                plan.count_new(listed)
-                plan.draft.append_new(self._checked(listed))
-        plan.excluded_count = self._listing.file_count - plan.selected.count
+        plan.excluded_count = self._listing.file_count - plan.selected.count - unusable_count
         if plan.changed.count and not plan.replaces and plan.known and (old := plan.known.spec.group):
             plan.group = replace(plan.group, revision=old.revision)
             plan.mixed_count = plan.new.count + self._relinked_count if old.revision else 0
+
+    def _skip(self, entry: SkippedEntry) -> None:
+        """Count a skipped entry, unless the patterns want nothing of it anyway."""
+        is_cut_off = len(entry.path) == MAX_SHOWN_CHARS
+        if is_cut_off or self._may_be_selected(entry.path):
+            self._plan.draft.skipped.add(replace(entry, is_blocking=entry.is_blocking and not self._is_accepted(entry)))
 
     async def _add_page(self, page: list[KnownFile]) -> None:
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
@@ -103,6 +123,10 @@ class FolderPlanner:
         if (file.is_taken_away or is_canceled) and not self._is_requested(old.path):
             plan.dropped.add(old)
             return replace(old, is_dropped=True)
+        if not (file.is_downloaded or plan.group.revision) and old.url != (url := _without_login(listed).url):
+            # The key in the old link may have expired. Another key doesn't make it another file.
+            old = replace(old, url=url)
+            plan.has_gaps = True
         # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.
         is_pinned = bool(plan.group.revision) and not file.needs_retry
         if is_changed and (file.may_exist or is_pinned):
@@ -110,7 +134,7 @@ class FolderPlanner:
                 return old
             plan.changed.add(listed)
             plan.has_gaps |= file.needs_retry
-            return replace(self._checked(listed), changed_at=plan.draft.listed_at) if plan.replaces else old
+            return replace(_without_login(listed), changed_at=plan.draft.listed_at) if plan.replaces else old
         if is_changed or file.needs_retry:
             plan.retried.add(listed)
             entry = old if file.may_exist else self._current(old, listed)
@@ -124,7 +148,7 @@ class FolderPlanner:
     def _current(self, old: Entry, listed: Entry) -> Entry:
         """Return the entry for a file that nobody has. It takes the current link, which may have a new commit."""
         is_same = (old.size, old.checksum, old.version) == (listed.size, listed.checksum, listed.version)
-        return replace(self._checked(listed), changed_at=old.changed_at if is_same else self._plan.draft.listed_at)
+        return replace(_without_login(listed), changed_at=old.changed_at if is_same else self._plan.draft.listed_at)
 
     def _unlisted(self, file: KnownFile) -> Entry:
         """Count a file that is gone from the source or no longer selected. Drop it if the group can't complete with it."""
@@ -132,7 +156,11 @@ class FolderPlanner:
         if old.is_dropped:
             return old
         is_selected = self._is_selected(old.path)
-        if self._is_requested(old.path):
+        unread = self._unread_place_of(old.path)
+        if unread and is_selected and not self._is_accepted(unread):
+            plan.has_gaps |= file.needs_retry
+            return old
+        if self._is_requested(old.path) and not unread:
             plan.gone.add(replace(old, size=file.size))
         # A file that is still to come may be in the commit that its link names.
         is_expected = is_selected and bool(plan.group.revision) and not file.needs_retry
@@ -145,24 +173,36 @@ class FolderPlanner:
         plan.dropped.add(old)
         return replace(old, is_dropped=True)
 
+    def _unread_place_of(self, path: str) -> SkippedEntry | None:
+        """Return the skipped entry that may hide a file, which then is not known to be gone."""
+        for place in ("", *accumulate(path.split("/"), "{}/{}".format)):
+            if self._listing.entries.may_hide_files(shown(place)):
+                return SkippedEntry(shown(place), "")
+        return None
+
     def _is_in_the_way(self, path: str) -> bool:
         """Return whether the source has turned this file into a folder, or one of its folders into a file."""
         entries, parents = self._listing.entries, accumulate(path.split("/")[:-1], "{}/{}".format)
         return entries.is_folder(path) or any(entries.find(parent) and self._is_selected(parent) for parent in parents)
 
-    def _checked(self, listed: Entry) -> Entry:
-        """Return an entry as it is stored, without a login. Raises `ListingFailed` if it can't be downloaded."""
+    def _problem_of(self, listed: Entry) -> str:
+        """Return a message if a file can't be downloaded."""
         folder = listed.path.rpartition("/")[0]
         try:
             task_validation.check_link(listed.url)
             if folder != self._valid_folder:
                 task_validation.validate_folder(f"{self._plan.spec.path}/{folder}", "dir")
         except InvalidInput as error:
-            raise ListingFailed("group.bad_file", path=repr(listed.path[:200]), reason=error.message) from None
+            return shorten(redact_message(error.message), MAX_REASON_CHARS)
         self._valid_folder = folder
-        if "@" in listed.url and (login := split(listed.url).login) is not None:
-            return replace(listed, url=listed.url.replace(f"{login}@", "", 1))
-        return listed
+        return ""
+
+
+def _without_login(listed: Entry) -> Entry:
+    """Return an entry as it is stored."""
+    if "@" in listed.url and (login := split(listed.url).login) is not None:
+        return replace(listed, url=listed.url.replace(f"{login}@", "", 1))
+    return listed
 
 
 def has_changed(file: KnownFile, listed: Entry) -> bool | None:

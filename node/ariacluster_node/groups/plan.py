@@ -10,14 +10,19 @@ from ariacluster.credential_detection import redact_url, secret_fields
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, StoredListing
+from ariacluster.domain.skipped import Skipped, SkippedEntry
 from ariacluster.domain.task import GroupSpec, Task, TaskSpec
-from ariacluster.protocol.groups import MAX_NAMED_PATHS, Changes, Paths
+from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch
+from ariacluster.protocol.resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.tasks.listings import Listings
 
 SPOOLED_BYTES = 1 << 20
 """A smaller draft needs no file."""
+
+MAX_STORED_SKIPPED_BYTES = 3_000
+"""The skipped entries that are named in the task, which every node keeps in memory."""
 
 
 @dataclass
@@ -40,6 +45,29 @@ class Tally:
         return Paths(count=self.count, total_bytes=self.total_bytes, paths=sorted(self.first_paths))
 
 
+class SkippedTally:
+    """Counts skipped entries, and keeps the first ones."""
+
+    def __init__(self) -> None:
+        self._count = self._blocking_count = 0
+        self._blocking: list[SkippedEntry] = []
+        self._others: list[SkippedEntry] = []
+
+    def add(self, entry: SkippedEntry) -> None:
+        self._count += 1
+        self._blocking_count += entry.is_blocking
+        kept = self._blocking if entry.is_blocking else self._others
+        if len(kept) < MAX_NAMED_SKIPPED:
+            kept.append(entry)
+
+    def result(self) -> Skipped:
+        first = (*self._blocking, *self._others)[:MAX_NAMED_SKIPPED]
+        return Skipped(count=self._count, blocking_count=self._blocking_count, first=first)
+
+    def for_log(self) -> Skipped:
+        return self.result().within(MAX_STORED_SKIPPED_BYTES)
+
+
 class Draft:
     """The next listing of a group. Its changed pages wait in a temporary file until the request is known to be valid."""
 
@@ -49,6 +77,7 @@ class Draft:
         self.files = Tally()
         """The entries that are not dropped."""
         self.replace_asked_at = old.replace_asked_at
+        self.skipped = SkippedTally()
         self._replaced_at = old.replaced_at
         self._has_secrets = False
         self._largest = (0, "")
@@ -109,6 +138,7 @@ class Draft:
             replaced_at=self._replaced_at,
             has_secrets=self._has_secrets,
             replace_asked_at=self.replace_asked_at,
+            skipped=self.skipped.for_log(),
         )
 
     def close(self) -> None:
@@ -183,6 +213,8 @@ class Plan:
 
     @property
     def changes_files(self) -> bool:
+        if self.draft.skipped.for_log() != self.draft.old.skipped:  # They decide whether the group completes.
+            return True
         return self.has_gaps or any(files.count for files in (*self.downloads, self.dropped))
 
     def select(self, entry: Entry) -> None:
@@ -203,6 +235,7 @@ class Plan:
             gone=self.gone.paths(),
             renamed=self.renamed.paths(),
             dropped=self.dropped.paths(),
+            skipped=SkippedResource.of(self.draft.skipped.result()),
             unchanged_count=self.unchanged_count,
             unverified_count=self.unverified_count,
             mixed_count=self.mixed_count,

@@ -4,6 +4,7 @@ Entry point: `lister.py`.
 
 Invariants:
 - Every connection takes the gateway's routes and passes its address check.
-- A listing is whole or an error. Its entries, depth, bytes and time are limited, and its entries are not kept in memory.
+- A listing takes what it can read, and names every entry that it skips. Links are requested as they are written.
+- Its entries, depth, bytes and time are limited. Its entries are on the disk, and the pages of all listings share one budget.
 - Every path stays in the folder, and no two are the same.
 """

@@ -7,27 +7,47 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.listing import Entry
+from ariacluster.domain.skipped import SkippedEntry
+from ariacluster_node.sources.pages import LimitReached
 
 ROWS_PER_QUERY = 500
 
 _decode = msgspec.msgpack.Decoder(Entry).decode
 
 
+class TemporaryDatabase:
+    """A database that is deleted when it is closed or dropped."""
+
+    def __init__(self) -> None:
+        # Without a name, SQLite uses a file that nobody else can open, and only once its cache of 2 MB is full.
+        self._connection = sqlite3.connect("", check_same_thread=False)
+        self.close = weakref.finalize(self, self._connection.close)
+        self.run("PRAGMA journal_mode = OFF")
+
+    def run(self, statement: str, *values: Any) -> sqlite3.Cursor:
+        """Raises `LimitReached` if the disk is full."""
+        try:
+            return self._connection.execute(statement, values)
+        except sqlite3.OperationalError as error:
+            raise LimitReached("listing.no_room", error=str(error)) from None
+
+
 class EntryTable:
-    """Entries by path, numbered from 0 in the order of their arrival. It also knows the folders above them.
+    """Entries by path, numbered from 0 in the order of their arrival. It also knows the folders above them, and the entries
+    that were skipped.
 
     Several requests may share a table, so it is deleted when the last one drops it. Its methods raise `ListingFailed` if the
     disk is full.
     """
 
     def __init__(self) -> None:
-        # Without a name, SQLite uses a file that nobody else can open, and only once its cache of 2 MB is full.
-        self._database = sqlite3.connect("", check_same_thread=False)
-        self._close = weakref.finalize(self, self._database.close)
-        self._run("PRAGMA journal_mode = OFF")
+        self._database = TemporaryDatabase()
+        self._run = self._database.run
         self._run("CREATE TABLE paths (path TEXT PRIMARY KEY, number INTEGER, entry BLOB) WITHOUT ROWID")
+        self._run(
+            "CREATE TABLE skipped (path TEXT, reason TEXT, is_blocking, PRIMARY KEY (path, reason)) WITHOUT ROWID"
+        )
         self._last_folder = ""
         self.next_number = 0
 
@@ -59,6 +79,10 @@ class EntryTable:
         """Replace the entry with this path."""
         self._run("UPDATE paths SET entry = ? WHERE path = ?", msgspec.msgpack.encode(entry), entry.path)
 
+    def remove(self, path: str) -> None:
+        """Remove a file."""
+        self._run("DELETE FROM paths WHERE path = ?", path)
+
     def find(self, path: str) -> tuple[int, Entry] | None:
         """Return the number and the entry of a file."""
         row = self._run("SELECT number, entry FROM paths WHERE path = ? AND entry NOTNULL", path).fetchone()
@@ -74,11 +98,23 @@ class EntryTable:
             yield from ((number, _decode(entry)) for _, number, entry in rows if entry)
             last = rows[-1][0]
 
-    def close(self) -> None:
-        self._close()
+    def skip(self, entry: SkippedEntry) -> None:
+        self._run("INSERT OR IGNORE INTO skipped VALUES (?, ?, ?)", entry.path, entry.reason, entry.is_blocking)
 
-    def _run(self, statement: str, *values: Any) -> sqlite3.Cursor:
-        try:
-            return self._database.execute(statement, values)
-        except sqlite3.OperationalError as error:
-            raise ListingFailed("listing.no_room", error=str(error)) from None
+    def forget_skipped_below(self, path: str) -> None:
+        self._run("DELETE FROM skipped WHERE path >= ? AND path < ?", f"{path}/", f"{path}0")  # "0" follows "/"
+
+    def skipped(self) -> Iterator[SkippedEntry]:
+        """Yield the skipped entries, sorted by path. Those that may hide files are blocking."""
+        query = "SELECT * FROM skipped WHERE (path, reason) > (?, ?) ORDER BY path, reason LIMIT ?"
+        last = "", ""
+        while rows := self._run(query, *last, ROWS_PER_QUERY).fetchall():
+            yield from (SkippedEntry(path, reason, bool(is_blocking)) for path, reason, is_blocking in rows)
+            last = rows[-1][:2]
+
+    def may_hide_files(self, path: str) -> bool:
+        """Return whether a skipped entry with this path may hide files."""
+        return bool(self._run("SELECT 1 FROM skipped WHERE path = ? AND is_blocking", path).fetchone())
+
+    def close(self) -> None:
+        self._database.close()

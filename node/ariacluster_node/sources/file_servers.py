@@ -3,7 +3,8 @@
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from ariacluster.domain.url_parser import split
-from ariacluster_node.sources.walk import Child, Walk
+from ariacluster_node.sources.folder_tree import Child, Folder
+from ariacluster_node.sources.walk import Walk
 
 
 def folder_link(walk: Walk) -> str:
@@ -21,7 +22,7 @@ def login_of(walk: Walk) -> tuple[bytes, bytes]:
     )
 
 
-def child_of(name: bytes, is_folder: bool, size: int | None = None, version: str = "") -> Child:
+def child_of(folder: Folder, name: bytes, is_folder: bool, size: int | None = None, version: str = "") -> Child:
     """Return an entry whose link has the server's own bytes, whatever their encoding."""
-    link = quote_from_bytes(name, safe="") + "/" * is_folder
+    link = folder.url + quote_from_bytes(name, safe="") + "/" * is_folder
     return Child(name.decode(errors="surrogateescape"), link, is_folder, size, version)

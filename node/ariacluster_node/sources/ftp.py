@@ -2,8 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Literal, NamedTuple
 from urllib.parse import unquote_to_bytes
 
@@ -14,9 +14,10 @@ from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
+from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import shown
-from ariacluster_node.sources.walk import Child, FolderLimit, Walk
+from ariacluster_node.sources.walk import Walk, check_count
 from ariacluster_node.system.concurrency import in_turns
 
 MAX_INTERIM_REPLIES = 10
@@ -32,6 +33,8 @@ _WINDOWS = re.compile(
     rb"[-/\d]{8,10} +\d\d?:\d\d(?: ?[AP]M)? +(?:(?P<type><\w+>) ++|(?P<size>[\d,]{1,25}) )(?P<name>.+)"
 )
 _TOTAL = re.compile(rb"(?:[^\s=]+ [\d.,]+[KMGT]?)?")
+_OWN_FOLDER = re.compile(rb"\A(?:\S*;)?type=[cp]dir;", re.IGNORECASE)
+"""MLSD also lists the folder itself and its parent."""
 _LINE_BREAK = re.compile(rb"[\r\n\0]")
 
 Kind = Literal["file", "folder", "link", "other"]
@@ -61,7 +64,7 @@ def parse_mlsd(line: bytes) -> Line:
 
 
 def parse_list(line: bytes) -> Line:
-    """Raises `ListingFailed`, because skipping an unknown line could leave out a file."""
+    """Raises `ListingFailed`."""
     if (found := _UNIX.fullmatch(line) or _WINDOWS.fullmatch(line)) is None:
         raise _unreadable(line)
     if found["type"] in (b"l", b"<JUNCTION>", b"<SYMLINK>", b"<SYMLINKD>"):
@@ -78,13 +81,28 @@ async def list_ftp(walk: Walk) -> Listing:
     """Use one connection, because many servers allow only a few."""
     session, target = walk.session, split(walk.link)
     route = await session.network.route(target, session.options, session.local_servers)
-    async with _connect(walk, route, target.port) as (reader, writer):
-        client = _Client(walk, route, reader, writer)
-        await client.log_in()
+    async with AsyncExitStack() as connection:
+
+        async def log_in() -> _Client:
+            client = _Client(walk, route, *await connection.enter_async_context(_connect(walk, route, target.port)))
+            await client.log_in()
+            return client
+
+        async def read(folder: Folder) -> None:
+            nonlocal client
+            try:
+                if client.is_out_of_step:
+                    await connection.aclose()
+                    client = await log_in()
+                await client.read_folder(folder)
+            except LIBRARY_ERRORS as error:
+                raise translate(error, name_of_server(walk.link), route.proxy) from None
+
+        client = await log_in()
         if not target.path.endswith("/") and await client.is_file(walk.link):
             raise NotAFolder("listing.no_folder")
-        await walk.descend(folder_link(walk), client.read_folder, workers=1)
-    return walk.listing("ftp")
+        await add_tree(walk, folder_link(walk), read, workers=1)
+    return await walk.listing("ftp")
 
 
 @asynccontextmanager
@@ -110,6 +128,8 @@ class _Client:
         self._home = b""
         self._commands = [b"MLSD", b"LIST -a", b"LIST"]
         """Those left to try. Most servers need `-a` to show hidden files, but others look for a file of that name."""
+        self.is_out_of_step = False
+        """A command was interrupted, so its reply could be taken for that of the next one."""
 
     async def log_in(self) -> None:
         user, password = login_of(self._walk)
@@ -126,74 +146,91 @@ class _Client:
         return b"/" + path.lstrip(b"/") if path.startswith(b"/") else self._home + b"/" + path
 
     async def is_file(self, url: str) -> bool:
-        return (await self._follow(b"", self._path_of(url))).kind == "file"
+        path = self._path_of(url)
+        return (await self._ask(b"CWD", path)).code >= 300 and (await self._ask(b"SIZE", path)).code != 550
 
-    async def read_folder(self, url: str) -> list[Child]:
+    async def read_folder(self, folder: Folder) -> None:
+        self.is_out_of_step = True
         # LIST would take a path for options or a pattern.
-        await self._require(b"CWD", path := self._path_of(url))
-        folder, entries = path.rstrip(b"/") + b"/", []
-        async for line in in_turns(await self._read_lines()):
-            entry = parse_mlsd(line) if self._commands == [b"MLSD"] else parse_list(line)
-            if _LINE_BREAK.search(entry.name):  # aria2 would send the rest of the name as a command
-                raise _unreadable(line)
-            if entry.name not in (b".", b".."):
-                entries.append(await self._follow(entry.name, folder + entry.name) if entry.kind == "link" else entry)
-        dates = await self._dates(folder, [one.name for one in entries if one.kind == "file" and not one.modified])
-        return [
-            child_of(one.name, one.kind == "folder", one.size, dates.get(one.name, one.modified))
-            async for one in in_turns(entries)
-            if one.kind != "other"
-        ]
-
-    async def _follow(self, name: bytes, path: bytes) -> Line:
-        """Find out where a symbolic link leads. A broken one is skipped."""
-        if (await self._ask(b"CWD", path)).code < 300:
-            return Line(name, "folder")
-        reply = await self._ask(b"SIZE", path)
-        return Line(name, "other" if reply.code == 550 else "file", reply.size if reply.code == 213 else None)
-
-    async def _dates(self, folder: bytes, names: list[bytes]) -> dict[bytes, str]:
-        dates: dict[bytes, str] = {}
-        for start in range(0, len(names), PIPELINED_COMMANDS):
-            batch = names[start : start + PIPELINED_COMMANDS]
-            for name in batch:
-                await self._send(b"MDTM", folder + name)
-            dates |= {name: (await self._reply()).http_date for name in batch}
-        return dates
-
-    async def _read_lines(self) -> list[bytes]:
-        while not (lines := await self._transfer(self._commands[0])) and self._commands[1:]:
+        reply = await self._ask(b"CWD", path := self._path_of(folder.url))
+        self.is_out_of_step = reply.code < 500
+        self._check(reply, b"CWD", path)
+        while not await self._transfer(self._commands[0], folder) and self._commands[1:]:
             del self._commands[0]
         # The first folder decides. If ProFTPD refuses MLSD for a later one, LIST would show that as empty.
         del self._commands[1:]
-        return lines
+        async for child in in_turns(folder.children()):
+            if child.is_unsure:
+                folder.correct(child, await self._follow(child))
+        undated: list[Child] = []
+        async for child in in_turns(folder.children()):
+            if not (child.is_folder or child.version):
+                undated.append(child)
+            if len(undated) == PIPELINED_COMMANDS:
+                await self._add_dates(folder, undated)
+                undated.clear()
+        await self._add_dates(folder, undated)
+        self.is_out_of_step = False
 
-    async def _transfer(self, command: bytes) -> list[bytes]:
-        """Return the lines of a listing; none if the server refuses, and another command is left to try."""
+    async def _follow(self, link: Child) -> Child | None:
+        """Return what a symbolic link leads to. A broken one is skipped."""
+        path = self._path_of(link.url)
+        if (await self._ask(b"CWD", path)).code < 300:
+            return Child(link.name, f"{link.url}/", is_folder=True)
+        if (reply := await self._ask(b"SIZE", path)).code == 550:
+            self._walk.skip(link.name, "listing.no_file", may_hide_files=False)
+            return None
+        return Child(link.name, link.url, size=reply.size if reply.code == 213 else None)
+
+    async def _add_dates(self, folder: Folder, files: list[Child]) -> None:
+        for file in files:
+            await self._send(b"MDTM", self._path_of(file.url))
+        for file in files:
+            folder.correct(file, file._replace(version=(await self._reply()).http_date))
+
+    async def _transfer(self, command: bytes, folder: Folder) -> bool:
+        """Add the lines of a listing. Return False if it has none, or the server refuses and another command is left to try."""
         passive = await self._ask(b"PASV")
         if not (port := passive.port or (await self._ask(b"EPSV")).port):
             self._check(passive, b"PASV")
             raise ListingFailed("listing.malformed")
-        lines: list[bytes] = []
-        limit = FolderLimit()
+        has_lines, line_count = False, 0
         # The address in the reply is ignored, because it could be that of any machine.
         async with _connect(self._walk, self._route, port) as (reader, _):
             reply = await self._ask(command)
             if reply.code >= 450 and self._commands[1:]:
-                return []
+                return False
             self._check(reply, command)
             async for _turn in in_turns(iter(reader.at_eof, True)):
                 async with asyncio.timeout(self._walk.session.timeout):
                     line = (await reader.readline()).removesuffix(b"\n").removesuffix(b"\r")
-                limit.count(line)
-                if line and (lines or not _TOTAL.fullmatch(line)):
-                    lines.append(line)
+                check_count(line_count := line_count + 1)
+                self._walk.pages.count_received(len(line))
+                if line and (has_lines or not _TOTAL.fullmatch(line)):
+                    has_lines = True
+                    self._add_line(folder, line, parse_mlsd if command == b"MLSD" else parse_list)
         # Only the last reply tells whether the listing is whole. vsftpd confirms even a folder that it can't read.
         reply = await self._final_reply() if reply.code < 200 else reply
         self._check(reply._replace(code=550) if b"failed to open directory" in reply.data else reply, command)
         if b"truncated" in reply.data:  # Pure-FTPd, after 10,000 files
-            raise _unreadable(reply.data.strip())
-        return lines
+            folder.skip_rest(_unreadable(reply.data.strip()).message)
+        return has_lines
+
+    def _add_line(self, folder: Folder, line: bytes, parse: Callable[[bytes], Line]) -> None:
+        try:
+            entry = parse(line)
+        except ListingFailed as error:
+            folder.skip_rest(error.message)
+            return
+        child = child_of(folder, entry.name, entry.kind == "folder", entry.size, entry.modified)
+        if entry.name in (b".", b"..") or _OWN_FOLDER.search(line):
+            return
+        if _LINE_BREAK.search(entry.name):  # aria2 would send the rest of the name as a command
+            folder.skip_rest(_unreadable(line).message)
+        elif entry.kind == "other":
+            self._walk.skip(folder.path_of(child.name), "listing.no_file", may_hide_files=False)
+        else:
+            folder.add(child._replace(is_unsure=entry.kind == "link"))
 
     async def _require(self, verb: bytes, argument: bytes | None = None) -> FtpReply:
         self._check(reply := await self._ask(verb, argument), verb, argument or b"")

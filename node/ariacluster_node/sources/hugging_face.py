@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import PurePosixPath
 from typing import Annotated, Literal, TypeVar
 
@@ -15,15 +16,16 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.paths import check_length, shown
-from ariacluster_node.sources.walk import Page, Walk
+from ariacluster_node.sources.pages import Page
+from ariacluster_node.sources.paths import clean_path, problem_of, shown
+from ariacluster_node.sources.walk import Walk
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
 
 T = TypeVar("T")
 
-MAX_JSON_BYTES = 32 * 1024 * 1024
-"""A page is decoded in one step. This is enough for a mirror that sends 100,000 files at once."""
+JSON_WEIGHT = 3
+"""A page is decoded in one step, which takes about three times its bytes. A mirror may still send 100,000 files at once."""
 
 
 class _Revision(msgspec.Struct):
@@ -67,12 +69,14 @@ async def list_hugging_face(walk: Walk) -> Listing:
     if revision.gated:
         await _check_access(walk)
     # Names such as `onnx` or `data` alone would be the same for many repositories.
-    return walk.listing(SOURCE, "-".join(name.parts), revision.sha)
+    return await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
 
 
 async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
     try:
-        return _decode(await walk.fetch(folder._replace(path="").api_link("revision")), _Revision)
+        link = folder._replace(path="").api_link("revision")
+        with closing(await walk.pages.fetch(link, weight=JSON_WEIGHT)) as page:
+            return _decode(page, _Revision)
     except GatewayError as error:
         # The hub doesn't reveal whether a private repository exists, so a wrong name gets 401, too.
         if details_of(error.message).get("error") in ("failure.login", "failure.not_found"):
@@ -82,10 +86,10 @@ async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
 
 async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[_Item]:
     while True:
-        page = await walk.fetch(f"{folder.api_link('tree')}?{query}")
-        async for item in in_turns(_decode(page, list[_Item])):
-            if item.type == "file":
-                yield item
+        with closing(await walk.pages.fetch(f"{folder.api_link('tree')}?{query}", weight=JSON_WEIGHT)) as page:
+            async for item in in_turns(_decode(page, list[_Item])):
+                if item.type == "file":
+                    yield item
         if not page.next_link:
             return
         # Only the query is used, because mirrors pass on links that lead to Hugging Face itself.
@@ -108,17 +112,17 @@ async def _check_access(walk: Walk) -> None:
             largest = entry
     if largest:
         try:
-            await walk.fetch(largest.url, method="HEAD")
+            await walk.pages.fetch(largest.url, method="HEAD")
         except GatewayError as error:
             if error.status in (401, 403) and not error.is_redirected:  # a signed link may be only for GET
                 raise
 
 
 def _entry(folder: HubFolder, item: _Item) -> Entry:
-    check_length(item.path)
     prefix = folder.path and f"{folder.path}/"
-    if not item.path.startswith(prefix):
-        raise ListingFailed("listing.outside", path=shown(item.path))
+    if problem := problem_of(clean_path(item.path)) if item.path.startswith(prefix) else "listing.outside":
+        # Git has no such paths, so the rest can't be trusted either.
+        raise ListingFailed("group.file_error", path=shown(item.path), error=problem)
     # Gated repositories may show asterisks in place of a hash.
     blob = item.oid if re.fullmatch(r"[0-9a-f]{40}", item.oid) else ""
     size, checksum = item.size, None
@@ -132,8 +136,6 @@ def _entry(folder: HubFolder, item: _Item) -> Entry:
 
 
 def _decode(page: Page, shape: type[T]) -> T:
-    if len(page.body) > MAX_JSON_BYTES:
-        raise ListingFailed("listing.too_large")
     try:
         return msgspec.json.decode(page.body, type=shape)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -15,7 +15,7 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     """A valid name for the folder."""
     entries: EntryTable
-    """The selected files. Their links have the login of the folder's link."""
+    """The selected files, and the skipped entries. Their links have the login of the folder's link."""
     file_count: int
     """All files that were seen, also those that the patterns leave out."""
     revision: str = ""

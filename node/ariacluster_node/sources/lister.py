@@ -19,9 +19,11 @@ from ariacluster_node.sources.ftp import list_ftp
 from ariacluster_node.sources.hugging_face import list_hugging_face
 from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.page_budget import PageBudget
+from ariacluster_node.sources.pages import Pages
 from ariacluster_node.sources.s3 import find_bucket, list_s3
 from ariacluster_node.sources.walk import Walk
-from ariacluster_node.sources.webdav import fetch_properties, list_webdav
+from ariacluster_node.sources.webdav import fetch_properties, list_share, list_webdav, share_address
 from ariacluster_node.system.clock import Clock
 
 Source = Callable[[Walk], Awaitable[Listing]]
@@ -42,6 +44,7 @@ _SOURCES: dict[str, Source] = {
     "ftp": list_ftp,
     "sftp": _list_sftp,
     "webdav": list_webdav,
+    "nextcloud": list_share,
 }
 """By `GroupSpec.source`, or else the scheme of the link."""
 
@@ -54,16 +57,19 @@ class SourceLister:
     def __init__(self, network: Network, clock: Clock) -> None:
         self._network = network
         self._clock = clock
+        self._budget = PageBudget()
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
-        walk = Walk(spec, Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers))
+        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session.cookies = self._network.group_cookies.renew(spec)
+        walk = Walk(spec, session, Pages(session, self._budget))
         scheme = split(walk.link).scheme
         source = _SOURCES.get(spec.group.source if spec.group and spec.group.source else scheme)
         if source is None and scheme not in ("http", "https"):
             raise NotAFolder("listing.no_folder")
         try:
-            with ExitStack() as on_error:
-                on_error.callback(walk.entries.close)  # the traceback would keep the table on the disk
+            with closing(walk.pages), ExitStack() as on_error:
+                on_error.callback(lambda: walk.entries.close())  # the traceback would keep the table on the disk
                 async with asyncio.timeout(LISTING_TIMEOUT_S):
                     source = source or await (_detect(walk) if detect else _recognize(walk))
                     listing = await source(walk)
@@ -78,7 +84,7 @@ class SourceLister:
 async def _recognize(walk: Walk) -> Source:
     """Return the source of a link that is meant as a folder. As a last resort, any page with links will do."""
     # WebDAV comes first: such servers often have index pages, too, but those lack sizes and hidden files.
-    if source := await _as_webdav(walk):
+    if source := await _as_share(walk) or await _as_webdav(walk):
         return source
     try:
         page = await fetch_index(walk, walk.link)
@@ -86,11 +92,15 @@ async def _recognize(walk: Walk) -> Source:
         if _may_be_prefix(error) and (source := await _as_s3(walk)):
             return source
         raise
-    if not is_index(page) and (source := await _as_s3(walk)):
+    if is_index(page):
+        return partial(list_index, first=page)
+    is_file = not page.body
+    page.close()
+    if source := await _as_s3(walk):
         return source
-    if not page.body:
+    if is_file:
         raise NotAFolder("listing.no_folder")
-    return partial(list_index, first=page)
+    return list_index
 
 
 async def _detect(walk: Walk) -> Source:
@@ -115,8 +125,10 @@ async def _as_clear_folder(walk: Walk) -> Source | None:
         return None
     if source := await _as_webdav(walk):
         return source
-    if is_page and is_index(page := await fetch_index(walk, walk.link)):
-        return partial(list_index, first=page)
+    if is_page:
+        if is_index(page := await fetch_index(walk, walk.link)):
+            return partial(list_index, first=page)
+        page.close()
     return await _as_s3(walk) if is_page or "x-amz-request-id" in response.headers else None
 
 
@@ -134,6 +146,18 @@ async def _as_webdav(walk: Walk) -> Source | None:
             raise
         return None
     return partial(list_webdav, first=page) if page.body else None
+
+
+async def _as_share(walk: Walk) -> Source | None:
+    if url := share_address(walk):
+        try:
+            page = await fetch_properties(walk, url)
+        except GatewayError as error:
+            if error.status == 401:  # The share has a password.
+                raise
+        else:
+            return partial(list_share, first=page) if page.body else None
+    return None
 
 
 async def _announces_webdav(walk: Walk) -> bool:

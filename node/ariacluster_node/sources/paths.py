@@ -3,7 +3,7 @@
 import re
 from urllib.parse import unquote
 
-from ariacluster.domain.errors import InvalidInput, ListingFailed
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import (
     DEFAULT_NAME,
     MAX_PATH_BYTES,
@@ -15,24 +15,24 @@ from ariacluster.domain.file_names import (
 )
 from ariacluster.domain.url_parser import split
 
+MAX_SHOWN_CHARS = 200
+
 _RAW_BYTE = re.compile("[\udc80-\udcff]")
 
 _PLAIN = re.compile(r"\w[\w .+-]{0,127}+(?:/\w[\w .+-]{0,127}+){0,15}+", re.ASCII)
 """Fast path: most paths match this, and are clean and valid."""
 
 
-def check_length(path: str) -> None:
-    """Raise `ListingFailed` if a path is too long. Call this first: encoding a huge one would block the node."""
-    if len(path) > MAX_PATH_BYTES:
-        raise ListingFailed("listing.long_path", path=shown(path))
-
-
 def clean_path(path: str) -> str:
-    """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1."""
+    """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1.
+
+    Empty names, as in the S3 key `a//b`, are left out.
+    """
     if _PLAIN.fullmatch(path):
         return path
-    check_length(path)
-    return "/".join(map(_clean_name, path.split("/")))
+    if len(path) > MAX_PATH_BYTES:  # It stays too long. Encoding all of a huge one would block the node.
+        return shown(path).ljust(MAX_PATH_BYTES + 1, "_")
+    return "/".join(_clean_name(name) for name in path.split("/") if name not in ("", "."))
 
 
 def _clean_name(name: str) -> str:
@@ -43,21 +43,22 @@ def _clean_name(name: str) -> str:
     return fit(f"_{name}" if name.startswith(STAGING) or is_absolute(name) else name)
 
 
-def check_path(path: str) -> None:
-    """Raise `ListingFailed` if a cleaned path leaves the folder or is too long."""
+def problem_of(path: str) -> str:
+    """Return a message if a cleaned path leaves the folder or is too long."""
     if _PLAIN.fullmatch(path):
-        return
+        return ""
     if {"", ".", ".."}.intersection(path.split("/")):
-        raise ListingFailed("listing.outside", path=shown(path))
+        return "listing.outside"
     try:
         split_path(path)
     except InvalidInput:
-        raise ListingFailed("listing.long_path", path=shown(path)) from None
+        return "listing.long_path"
+    return ""
 
 
 def shown(path: str) -> str:
     """Return a path for a message."""
-    return "".join(sign if is_printable(sign) else "_" for sign in path[:200])
+    return "".join(sign if is_printable(sign) else "_" for sign in path[:MAX_SHOWN_CHARS])
 
 
 def last_name(url: str) -> str:

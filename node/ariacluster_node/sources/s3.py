@@ -4,21 +4,20 @@ from contextlib import closing, suppress
 from typing import NamedTuple
 from urllib.parse import quote, unquote, unquote_plus, urlencode
 
-from msgspec.structs import replace
-
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.file_names import split_extension
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.sources.http_folders import link_at
+from ariacluster_node.sources.http_folders import origin_of
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.paths import last_name, shown
-from ariacluster_node.sources.walk import Page, Walk, check_count
+from ariacluster_node.sources.pages import LimitReached, Page
+from ariacluster_node.sources.paths import last_name
+from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
-from ariacluster_node.system.concurrency import in_turns
 
 _ROOT = "ListBucketResult"
+_RESULT_FIELDS = ("Name", "IsTruncated", "NextContinuationToken")
 
 
 class Bucket(NamedTuple):
@@ -36,7 +35,7 @@ async def find_bucket(walk: Walk) -> Bucket:
     name, _, rest = path.partition("/")
     for root, folder in [("/", path), (f"/{name}/", rest)] if name else [("/", "")]:
         folder = unquote(folder, errors="surrogateescape") or "".join(fields(link.query, "prefix")).rstrip("/")
-        url, prefix = link_at(walk, walk.link, root), folder and f"{folder}/"
+        url, prefix = origin_of(walk, walk.link) + root, folder and f"{folder}/"
         try:
             if (page := await _fetch(walk, url, prefix, {"list-type": "2"})).body:
                 return Bucket(url, prefix, page)
@@ -48,7 +47,7 @@ async def find_bucket(walk: Walk) -> Bucket:
 async def _fetch(walk: Walk, url: str, prefix: str, position: dict[str, str]) -> Page:
     # XML can't express every character of a key.
     query = urlencode({**position, "prefix": prefix, "encoding-type": "url"}, quote_via=quote, errors="surrogateescape")
-    return await walk.fetch(f"{url}?{query}", wants=lambda response: has_root(response.head, _ROOT))
+    return await walk.pages.fetch(f"{url}?{query}", wants=lambda response: has_root(response.head, _ROOT))
 
 
 async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
@@ -64,7 +63,7 @@ async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
     name = await _add_objects(walk, *found)
     if not (bucket or walk.file_count) and (single := await _as_object(walk)):
         return single
-    return walk.listing("s3", name)
+    return await walk.listing("s3", name)
 
 
 async def _as_object(walk: Walk) -> Listing | None:
@@ -72,48 +71,51 @@ async def _as_object(walk: Walk) -> Listing | None:
     with suppress(GatewayError), closing(await walk.session.get(url, {}, method="HEAD")) as response:
         if name and (size := response.extent.size):
             walk.add(Entry(path=name, url=url, size=size, version=response.headers.get("ETag", "").strip('"')))
-            return walk.listing("s3", split_extension(name)[0])
+            return await walk.listing("s3", split_extension(name)[0])
     return None
 
 
-async def _add_objects(walk: Walk, url: str, prefix: str, page: Page) -> str:
+async def _add_objects(walk: Walk, url: str, prefix: str, first: Page) -> str:
     """Add the objects on all pages, and return the name of their folder."""
-    while True:
-        result, objects = await _parse(page)
-        if is_truncated := result.get("IsTruncated") == "true":
-            token = result.get("NextContinuationToken")
-            # Some servers only know the first version of the request, which continues after a key.
-            marker = objects[-1].path if objects else ""
-            position = {"list-type": "2", "continuation-token": token} if token else {"marker": marker}
-            walk.turn_page(token or marker)
-        async for found in in_turns(objects):
-            if not found.path.startswith(prefix):
-                raise ListingFailed("listing.outside", path=shown(found.path))
-            if not found.path.endswith("/"):  # such a key stands for a folder
-                link = url + quote(found.path, errors="surrogateescape")
-                walk.add(replace(found, path=found.path.removeprefix(prefix), url=link))
-        if not is_truncated:
-            return (prefix[:-1] or result.get("Name", "")).rpartition("/")[2]
-        page = await _fetch(walk, url, prefix, position)
+    result, last_key = await _add_page(walk, url, prefix, first)
+    name = (prefix[:-1] or result.get("Name", "")).rpartition("/")[2]
+    while result.get("IsTruncated") == "true":
+        token = result.get("NextContinuationToken")
+        # Some servers only know the first version of the request, which continues after a key.
+        position = {"list-type": "2", "continuation-token": token} if token else {"marker": last_key}
+        walk.turn_page(token or last_key)
+        try:
+            result, last_key = await _add_page(walk, url, prefix, await _fetch(walk, url, prefix, position))
+        except LimitReached:
+            raise
+        except (GatewayError, ListingFailed) as error:
+            walk.skip("", error.message)
+            break
+    return name
 
 
-async def _parse(page: Page) -> tuple[dict[str, str], list[Entry]]:
-    """Return the fields of the result, and its objects with their keys as paths."""
-    result, objects = {}, []
-    async for element, texts in read_records(page.body, _ROOT):
-        if element == "Contents":
-            # The ETag is no checksum: that of an encrypted object only looks like its MD5.
-            version = texts.get("ETag", "").strip('"') or texts.get("LastModified", "")
-            objects.append(
-                Entry(path=texts.get("Key", ""), url="", size=to_size(texts.get("Size", "")), version=version)
-            )
-            check_count(len(objects))
-        else:
-            result[element] = texts[""].strip()
-    if "CommonPrefixes" in result:  # a cache has ignored the query, and the subfolders would be missing
-        raise ListingFailed("listing.malformed")
-    if result.get("EncodingType") == "url":
-        objects = [
-            replace(one, path=unquote_plus(one.path, errors="surrogateescape")) async for one in in_turns(objects)
-        ]
-    return result, objects
+async def _add_page(walk: Walk, url: str, prefix: str, page: Page) -> tuple[dict[str, str], str]:
+    """Add the objects on a page, and close it. Return the fields of the result, and its last key."""
+    result, key = {}, ""
+    with closing(page):
+        is_encoded = b"EncodingType>url<" in page.body  # This field may follow the keys.
+        async for element, texts in read_records(page.body, _ROOT):
+            if element == "CommonPrefixes":  # a cache has ignored the query, and the subfolders would be missing
+                raise ListingFailed("listing.malformed")
+            if element in _RESULT_FIELDS:
+                result[element] = texts[""].strip()
+            elif element == "Contents":
+                key = texts.get("Key", "")
+                key = unquote_plus(key, errors="surrogateescape") if is_encoded else key
+                _add_object(walk, url, prefix, key, texts)
+    return result, key
+
+
+def _add_object(walk: Walk, url: str, prefix: str, key: str, texts: dict[str, str]) -> None:
+    if not key.startswith(prefix):
+        walk.skip(f"../{key}", "listing.outside")
+    elif not key.endswith("/"):  # such a key stands for a folder
+        # The ETag is no checksum: that of an encrypted object only looks like its MD5.
+        version = texts.get("ETag", "").strip('"') or texts.get("LastModified", "")
+        link = url + quote(key, errors="surrogateescape")
+        walk.add(Entry(path=key.removeprefix(prefix), url=link, size=to_size(texts.get("Size", "")), version=version))

@@ -20,15 +20,20 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
+from ariacluster_node.sources.folder_tree import Folder, add_tree
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.pages import LimitReached
 from ariacluster_node.sources.paths import shown
-from ariacluster_node.sources.walk import MAX_PAGE_BYTES, Child, FolderLimit, Walk
+from ariacluster_node.sources.walk import Walk
 from ariacluster_node.system.concurrency import race
 
 _HOST_KEYS = "ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,ssh-ed25519,rsa-sha2-512,rsa-sha2-256,ssh-rsa"
 """In the order of aria2's libssh2, so that `ssh-host-key-md` means the same one of a server's keys."""
 
 _BLOCK_BYTES = 16 * 1024
+
+MAX_PENDING_BYTES = 4 * 1024 * 1024
+"""Bytes that may arrive without completing an entry. asyncssh keeps a reply in memory, and real ones have up to 256 KiB."""
 
 asyncssh.set_log_level(logging.WARNING)  # it logs every connection with its user
 
@@ -43,6 +48,20 @@ class _HostKeyCheck(asyncssh.SSHClient):
         return not self._digest or hashlib.new(self._algorithm, key.public_data).hexdigest() == self._digest
 
 
+class _Traffic:
+    """Limits the bytes that the server sends."""
+
+    def __init__(self, walk: Walk) -> None:
+        self._walk = walk
+        self.pending_bytes = 0
+
+    def count(self, size: int) -> None:
+        self._walk.pages.count_received(size)
+        self.pending_bytes += size
+        if self.pending_bytes > MAX_PENDING_BYTES:
+            raise LimitReached("listing.too_large")
+
+
 async def list_sftp(walk: Walk) -> Listing:
     session, target, host = walk.session, split(walk.link), name_of_server(walk.link)
     route = await session.network.route(target, session.options, session.local_servers)
@@ -53,7 +72,8 @@ async def list_sftp(walk: Walk) -> Listing:
             # asyncssh needs a socket, but the stream may be inside a proxy's TLS. The relay also limits bytes and silence.
             near, far = map(cleanup.enter_context, socket.socketpair())
             near.setblocking(False)
-            await race(_list(walk, far), _receive(reader, near, session.timeout), _send(near, writer))
+            traffic = _Traffic(walk)
+            await race(_list(walk, far, traffic), _receive(reader, near, session.timeout, traffic), _send(near, writer))
     except asyncssh.PermissionDenied:
         raise ListingFailed("listing.sftp_login", host=host) from None
     except asyncssh.HostKeyNotVerifiable:
@@ -62,18 +82,17 @@ async def list_sftp(walk: Walk) -> Listing:
         raise _refusal(error) from None
     except LIBRARY_ERRORS as error:
         raise translate(error, host, route.proxy) from None
-    return walk.listing("sftp")
+    return await walk.listing("sftp")
 
 
-async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: float) -> None:
+async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: float, traffic: _Traffic) -> None:
     """Pass on the server's bytes. Never returns: asyncssh decides whether the end of the connection is an error."""
-    loop, received = asyncio.get_running_loop(), 0
+    loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
         while not reader.at_eof():
             async with asyncio.timeout(timeout):
                 block = await reader.read(_BLOCK_BYTES)
-            if (received := received + len(block)) > MAX_PAGE_BYTES:
-                raise ListingFailed("listing.too_large")
+            traffic.count(len(block))
             await loop.sock_sendall(near, block)
     near.shutdown(socket.SHUT_WR)
     await loop.create_future()
@@ -89,7 +108,7 @@ async def _send(near: socket.socket, writer: asyncio.StreamWriter) -> None:
     await loop.create_future()
 
 
-async def _list(walk: Walk, connected: socket.socket) -> None:
+async def _list(walk: Walk, connected: socket.socket, traffic: _Traffic) -> None:
     user, password = login_of(walk)
     connection = await asyncssh.connect(
         split(walk.link).host,
@@ -112,28 +131,38 @@ async def _list(walk: Walk, connected: socket.socket) -> None:
         client = await connection.start_sftp_client(path_encoding=None)
         if (await client.stat(_path_of(walk.link))).type == FILE:
             raise NotAFolder("listing.no_folder")
-        await walk.descend(folder_link(walk), partial(_read_folder, client))
+        await add_tree(walk, folder_link(walk), partial(_read_folder, walk, client, traffic))
     finally:
         connection.abort()
         await connection.wait_closed()
 
 
-async def _read_folder(client: asyncssh.SFTPClient, url: str) -> list[Child]:
-    path, children, limit = _path_of(url), [], FolderLimit()
+async def _read_folder(walk: Walk, client: asyncssh.SFTPClient, traffic: _Traffic, folder: Folder) -> None:
+    path = _path_of(folder.url)
+    traffic.pending_bytes = 0
     try:
         async for entry in client.scandir(path):
+            traffic.pending_bytes = 0
             name, found = os.fsencode(entry.filename), entry.attrs
-            limit.count(name)
-            if found.type in (LINK, UNKNOWN):
-                with suppress(asyncssh.SFTPNoSuchFile):  # a broken link is skipped
-                    found = await client.stat(path + name)
-            if found.type in (FILE, FOLDER, UNKNOWN) and name not in (b".", b".."):
-                children.append(child_of(name, found.type == FOLDER, found.size, str(found.mtime or "")))
-        if not children:
+            if name in (b".", b".."):
+                continue
+            own_path = folder.path_of(name.decode(errors="surrogateescape"))
+            try:
+                found = await client.stat(path + name) if found.type in (LINK, UNKNOWN) else found
+            except asyncssh.SFTPNoSuchFile:
+                walk.skip(own_path, "listing.no_file", may_hide_files=False)
+                continue
+            except (asyncssh.SFTPPermissionDenied, asyncssh.SFTPFailure) as error:
+                walk.skip(own_path, _refusal(error).message)
+                continue
+            if found.type in (FILE, FOLDER, UNKNOWN):
+                folder.add(child_of(folder, name, found.type == FOLDER, found.size, str(found.mtime or "")))
+            else:
+                walk.skip(own_path, "listing.no_file", may_hide_files=False)
+        if not folder.child_count:
             await _check_access(client, path)
     except asyncssh.SFTPError as error:
         raise _refusal(error) from None
-    return children
 
 
 async def _check_access(client: asyncssh.SFTPClient, folder: bytes) -> None:

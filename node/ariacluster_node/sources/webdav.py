@@ -1,11 +1,26 @@
-"""List a WebDAV folder (RFC 4918)."""
+"""List a WebDAV folder (RFC 4918), or a public share of Nextcloud."""
+
+import re
+from contextlib import closing
+from urllib.parse import quote
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.url_parser import fields as query_fields
 from ariacluster.domain.url_parser import split
-from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at
+from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
+from ariacluster_node.sources.http_folders import link_to, names_below, names_in, origin_of, resolve_path
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.walk import Child, FolderLimit, Page, Walk
+from ariacluster_node.sources.pages import Page
+from ariacluster_node.sources.paths import folder_of
+from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
+
+_SHARE = re.compile(r"(.*?)(?:/index\.php)?/s/([\w-]+)/?")
+"""The path of a Nextcloud share: that of the installation, and a token."""
+
+# Most servers refuse a greater depth. Nextcloud answers for a share only if a script seems to ask.
+_HEADERS = {"Depth": "1", "X-Requested-With": "XMLHttpRequest"}
 
 _ROOT, _PROPERTY = "multistatus", "propstat/prop/"
 _COLLECTION = f"{_PROPERTY}resourcetype/collection"
@@ -13,37 +28,64 @@ _COLLECTION = f"{_PROPERTY}resourcetype/collection"
 
 async def fetch_properties(walk: Walk, url: str) -> Page:
     """Request the properties of a folder and its children. The body is empty if the response is not WebDAV."""
-    # Most servers refuse a greater depth. A request without a body asks for all properties (section 9.1).
-    return await walk.fetch(url, {"Depth": "1"}, "PROPFIND", wants=lambda response: has_root(response.head, _ROOT))
+    # A request without a body asks for all properties (section 9.1).
+    return await walk.pages.fetch(url, _HEADERS, "PROPFIND", wants=lambda response: has_root(response.head, _ROOT))
+
+
+def share_address(walk: Walk) -> str:
+    """Return the WebDAV address that the link has if it is a Nextcloud share; empty if it can't be one."""
+    link = split(walk.link)
+    if not (found := _SHARE.fullmatch(link.path)):
+        return ""
+    subfolder = next(iter(query_fields(link.query, "dir") + query_fields(link.query, "path")), "")
+    path = f"{found[1]}/public.php/dav/files/{found[2]}/{quote(subfolder.strip('/'))}"
+    return origin_of(walk, walk.link) + folder_of(path)
+
+
+async def list_share(walk: Walk, first: Page | None = None) -> Listing:
+    """List a Nextcloud share. `first`: its own properties, if they are known."""
+    url = share_address(walk)
+    await _add_folders(walk, first or await fetch_properties(walk, url))
+    return await walk.listing("nextcloud", "".join(names_in(split(url).path)[-1:]))
 
 
 async def list_webdav(walk: Walk, first: Page | None = None) -> Listing:
     """List a folder. `first`: its own properties, if they are known."""
-    first = first or await fetch_properties(walk, walk.link)
-    await add_folders(walk, first, lambda url: fetch_properties(walk, url), _parse)
-    return walk.listing("webdav")
+    await _add_folders(walk, first or await fetch_properties(walk, walk.link))
+    return await walk.listing("webdav")
 
 
-async def _parse(page: Page) -> list[Child]:
-    links, children, limit = FolderLinks(page.url), [], FolderLimit()
+async def _add_folders(walk: Walk, first: Page) -> None:
+    async def read(folder: Folder) -> None:
+        with closing(await fetch_properties(walk, folder.url) if folder.path else first) as page:
+            if names_below(names_in(split(folder.url).path), names_in(split(page.url).path)) != []:
+                raise ListingFailed("listing.redirected", host=name_of_server(page.url))
+            await _add_children(folder, page, origin_of(walk, first.url))
+
+    await add_tree(walk, first.url, read)
+
+
+async def _add_children(folder: Folder, page: Page, origin: str) -> None:
+    base = split(page.url).path
+    place = names_in(base)
     async for element, fields in read_records(page.body, _ROOT):
         if element != "response":
             continue
-        # Only the path counts: behind a reverse proxy, a server names its internal address.
-        path = split(fields.get("href", "").strip()).path
-        names = links.below(path)
+        # The host doesn't count: behind a reverse proxy, a server names its internal address.
+        link = split(fields.get("href", "").strip())
+        path = resolve_path(base, link.path)
+        names = names_below(place, names_in(path))
         is_folder = _COLLECTION in fields or path.endswith("/")
         if names != []:
             size = to_size(fields.get(f"{_PROPERTY}getcontentlength", ""))
             # Apache marks an ETag as weak only while the file is new.
             version = fields.get(f"{_PROPERTY}getetag") or fields.get(f"{_PROPERTY}getlastmodified", "")
-            segment = "/".join(names or ["..", path.strip("/")])  # the walk refuses all but a single name
-            children.append(child_at(segment, is_folder, size, version.strip().removeprefix("W/")))
-            limit.count(children[-1].url)
+            name = "/".join(names or ["..", path.strip("/")])  # the folder skips a name that leads outside
+            url = link_to(origin, f"{path.removesuffix('/')}/" if is_folder else path, link.query)
+            folder.add(Child(name, url, is_folder, size, version.strip().removeprefix("W/")))
         elif " 200" not in fields.get("status", " 200"):  # such as 507 for a listing that the server has cut off
-            raise ListingFailed("listing.malformed")
+            folder.skip_rest("listing.malformed")
         elif _COLLECTION not in fields and " 200" not in fields.get("propstat/status", " 200"):
-            raise ListingFailed("listing.malformed")  # the server refuses the folder, which would look empty
+            folder.skip_rest("listing.malformed")  # the server refuses the folder, which would look empty
         elif not is_folder:
             raise NotAFolder("listing.no_folder")
-    return children

@@ -12,6 +12,9 @@ CHUNK_BYTES = 16 * 1024
 MAX_DEPTH = 32
 MAX_TEXT_CHARS = 65_536
 
+MAX_RECORD_CHARS = 1_000_000
+"""Limit of the names and texts that are kept for one file."""
+
 MAX_NAMES = 10_000
 """The parser keeps every name of an element or attribute."""
 
@@ -60,6 +63,7 @@ class _Reader:
         self._path: list[str] = []
         self._fields: dict[str, str] = {}
         self._text = ""
+        self._record_chars = 0
 
     def start(self, name: str, _attributes: object) -> None:
         self._path.append(name.rpartition(":")[2][:100])
@@ -72,8 +76,10 @@ class _Reader:
 
     def end(self, _name: str) -> None:
         key = "/".join(self._path[2:])
+        self._record_chars += len(key) + len(self._text)
+        _require(self._record_chars <= MAX_RECORD_CHARS)
         self._fields[key], self._text = self._fields.get(key) or self._text, ""
         name = self._path.pop()
         if len(self._path) == 1:
             self.records.append((name, self._fields))
-            self._fields = {}
+            self._fields, self._record_chars = {}, 0

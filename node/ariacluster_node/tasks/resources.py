@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState
 from ariacluster.messages import message
-from ariacluster.protocol.resources import GroupResource, NamedId, TaskResource, TransferResource
+from ariacluster.protocol.resources import GroupResource, NamedId, SkippedResource, TaskResource, TransferResource
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
@@ -81,6 +81,7 @@ class TaskResources:
             revision=spec.revision,
             include=list(spec.include),
             exclude=list(spec.exclude),
+            skipped=SkippedResource.of(spec.listing.skipped),
         )
 
     def _is_cut_off(self, task: Task) -> bool:

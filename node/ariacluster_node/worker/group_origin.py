@@ -346,6 +346,7 @@ class GroupOrigin:
         return Job(
             gid=f"{FILE_GID_PREFIX}{next(_FILE_NUMBERS) % (1 << 24):06x}",
             group_id=task.id,
+            folder_spec=self._group.spec if self._group.spec.urls else None,
             urls=(mirror,) if mirror else spec.urls,
             folder=folder,
             out=spec.out,

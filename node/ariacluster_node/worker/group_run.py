@@ -5,11 +5,13 @@ otherwise from its server.
 """
 
 import asyncio
+import shlex
 from dataclasses import dataclass
 
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.name_conflicts import FILE_EXISTS, OTHER_CONTENT, TAKEN_AWAY
@@ -149,7 +151,24 @@ class GroupRun:
                 raise self._summary(self._first_error)
             if found.files == self._listing.file_count:
                 break
+        if self._listing.skipped.blocking_count:
+            raise self._incomplete_listing()
         return Result(total_bytes=found.size, file_count=found.files, manifest=self._group.id, attempt=found.attempt)
+
+    def _incomplete_listing(self) -> GatewayError:
+        skipped = self._listing.skipped
+        blocking = [entry for entry in skipped.first if entry.is_blocking][:MAX_NAMED_FILES]
+        reason = message(
+            "group.skipped",
+            n=skipped.blocking_count,
+            paths=list(
+                dict.fromkeys(entry.path[-MAX_NAMED_CHARS:] or f"{self._group.spec.out}/" for entry in blocking)
+            ),
+            error=blocking[0].reason if blocking else "",
+            id=self._group.id,
+            options=" ".join(f"--exclude {shlex.quote(pattern)}" for pattern in path_patterns.accepting(skipped)),
+        )
+        return GatewayError(retry.UNKNOWN_ERROR, reason, kind=FailureKind.LINK)
 
     def _summary(self, first: GatewayError) -> GatewayError:
         reason = message(

@@ -78,10 +78,10 @@ async def test_result_equals_the_source_tree(cluster: Cluster, root: Path, tmp_p
 async def test_loops_odd_names_and_plain_tasks(cluster: Cluster, root: Path, tmp_path: Path, kind: str) -> None:
     async with folder_server(kind, root, tmp_path) as server:
         node = cluster.nodes[0]
-        status, error = await node.post("/groups", {"url": f"{server}/loop/"})
-        assert status == 422
-        assert "is a loop" in error["detail"]
-        rest = await downloaded(cluster, f"{server}/loop/", f"{kind}-loop", exclude=["left", "right"])
+        _, preview = await node.post("/groups/preview", {"url": f"{server}/loop/"})
+        skipped = [(entry["path"], entry["reason_code"]) for entry in preview["changes"]["skipped"]["entries"]]
+        assert skipped == [("left", "listing.loop"), ("right", "listing.loop")]
+        rest = await downloaded(cluster, f"{server}/loop/", f"{kind}-loop")
         assert rest == {"file": b"other", "link": b"other"}
 
         _, preview = await node.post("/groups/preview", {"url": f"{server}/old/"})
@@ -108,7 +108,7 @@ async def test_index_page_is_saved_if_it_is_wanted(cluster: Cluster, root: Path,
             assert b"Index of /" in cluster.path(task).read_bytes()
 
 
-async def test_listing_that_caddy_cuts_off_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+async def test_listing_that_caddy_cuts_off_is_incomplete(cluster: Cluster, tmp_path: Path) -> None:
     def fill() -> None:
         (tmp_path / "file").touch()
         for number in range(10_000):
@@ -116,6 +116,6 @@ async def test_listing_that_caddy_cuts_off_is_refused(cluster: Cluster, tmp_path
 
     await asyncio.to_thread(fill)
     async with folder_server("caddy", tmp_path, tmp_path) as server:
-        status, error = await cluster.nodes[0].post("/groups/preview", {"url": server})
-    assert status == 422
-    assert "file_limit" in error["detail"]
+        _, preview = await cluster.nodes[0].post("/groups/preview", {"url": server})
+    [skipped] = preview["changes"]["skipped"]["entries"]
+    assert skipped["is_blocking"] and "file_limit" in skipped["reason"]

@@ -10,6 +10,7 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import walk
 from ariacluster_node.sources.ftp import Line, parse_list, parse_mlsd
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.system.clock import SystemClock
 from tests.support.servers import ftp
@@ -17,9 +18,17 @@ from tests.support.servers import ftp
 FILE = b"type=file;size=1; a\r\n"
 
 
-async def list_link(link: str, *, allow_local: bool = True) -> None:
+async def list_link(link: str, *, allow_local: bool = True) -> Listing:
     lister = SourceLister(Network(Resolver().addresses, allow_local=allow_local), SystemClock())
-    await lister.list_files(TaskSpec(urls=(link,), group=GroupSpec()))
+    return await lister.list_files(TaskSpec(urls=(link,), group=GroupSpec()))
+
+
+async def gap_in(link: str) -> str:
+    """Return why a listing with one file may lack others."""
+    found = await list_link(link)
+    [skipped] = found.entries.skipped()
+    assert found.file_count == 1 and skipped.is_blocking
+    return skipped.reason
 
 
 @pytest.mark.parametrize(
@@ -50,11 +59,10 @@ def test_mlsd_types() -> None:
     [
         (b"type=file; ../a\r\n", "listing.outside"),
         (b"type=file; a\rDELE b\r\n", "listing.ftp_line"),
-        (FILE + b"rest of a name\r\n", "listing.ftp_line"),
         (b"\r\n" * 200, "listing.too_many"),
         (b"x" * 100_000, "listing.failed"),
     ],
-    ids=["outside", "command", "unknown line", "endless", "long line"],
+    ids=["outside", "command", "endless", "long line"],
 )
 async def test_hostile_listing_fails(body: bytes, code: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk, "MAX_ENTRIES", 100)
@@ -62,14 +70,19 @@ async def test_hostile_listing_fails(body: bytes, code: str, monkeypatch: pytest
         server.replies["MLSD"] = "150 OK"
         with pytest.raises(ListingFailed) as raised:
             await list_link(server.url)
-    assert raised.value.message.startswith(code)
+    assert code in raised.value.message
 
 
-async def test_listing_that_breaks_off_fails() -> None:
+async def test_unknown_line_is_skipped() -> None:
+    async with ftp.scripted(FILE + b"rest of a name\r\n") as server:
+        server.replies["MLSD"] = "150 OK"
+        assert "listing.ftp_line" in await gap_in(server.url + "/")
+
+
+async def test_listing_that_breaks_off_is_incomplete() -> None:
     async with ftp.scripted(FILE * 2) as server:
         server.replies["MLSD"], server.replacement = "150 OK", FILE
-        with pytest.raises(ListingFailed, match="451"):
-            await list_link(server.url)
+        assert "451" in await gap_in(server.url)
 
 
 async def test_refused_subfolder_is_not_taken_for_an_empty_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,8 +95,7 @@ async def test_refused_subfolder_is_not_taken_for_an_empty_one(monkeypatch: pyte
             return False
 
         monkeypatch.setattr(server, "_send", send_then_refuse)
-        with pytest.raises(ListingFailed, match="Permission denied"):
-            await list_link(server.url + "/")
+        assert "Permission denied" in await gap_in(server.url + "/")
 
 
 async def test_link_cannot_add_a_command() -> None:

@@ -1,17 +1,22 @@
 """Listings from servers that lie, break off or never end."""
 
+import asyncio
 import gzip
+from collections.abc import Callable
 from itertools import count
+from typing import Any
 
 import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
 from ariacluster.domain.listing import Entry
+from ariacluster.domain.skipped import SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.sources import lister, walk
+from ariacluster_node.sources import folder_tree, lister, page_budget, pages, walk
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.system.clock import SystemClock
 from tests.support.servers.scripted import Request, Response, Script, redirect, scripted
 
@@ -20,7 +25,9 @@ HTML = {"Content-Type": "text/html"}
 
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walk, "RETRY_DELAYS_S", (0, 0, 0))
+    monkeypatch.setattr(pages, "RETRY_DELAYS_S", (0, 0, 0))
+    monkeypatch.setattr(pages, "RATE_LIMIT_DELAYS_S", {503: (0, 0, 0)})
+    monkeypatch.setattr(pages, "MAX_GAP_S", 0.01)
 
 
 def index(*links: str, extra: str = "") -> Response:
@@ -49,9 +56,9 @@ def site(pages: dict[str, Response]) -> Script:
     return lambda request: pages.get(request.target) or pages.get(request.path, Response(404))
 
 
-async def listed(
+async def listing_of(
     script: Script, source: str = "", exclude: tuple[str, ...] = (), detect: bool = False, rest: str = ""
-) -> dict[str, Entry]:
+) -> Listing:
     """List /d/ as a node that may use no other server on its machine."""
     network = Network(Resolver().addresses)
     async with scripted(script) as server:
@@ -63,7 +70,21 @@ async def listed(
         finally:
             await network.close()
     assert all(entry.url.startswith(f"{server.url}/d/") for _, entry in found.entries)
+    return found
+
+
+async def listed(script: Script, source: str = "", **fields: Any) -> dict[str, Entry]:
+    """Return the files of a listing that hides nothing."""
+    found = await listing_of(script, source, **fields)
+    assert not any(entry.is_blocking for entry in found.entries.skipped())
     return {entry.path: entry for _, entry in found.entries}
+
+
+async def partly_listed(script: Script, source: str = "") -> tuple[list[str], SkippedEntry]:
+    """Return the paths of a listing, and its only skipped entry."""
+    found = await listing_of(script, source)
+    [skipped] = found.entries.skipped()
+    return [entry.path for _, entry in found.entries], skipped
 
 
 async def failure(script: Script, source: str = "") -> str:
@@ -73,7 +94,20 @@ async def failure(script: Script, source: str = "") -> str:
 
 
 async def test_only_links_to_children_count() -> None:
-    others = ["../", "..", "/", "./", "?C=N;O=D", "#top", "mailto:a@b", "//other.test/d/x", "/e/x", "deep/er", ""]
+    others = [
+        "../",
+        "..",
+        "/",
+        "./",
+        "?C=N;O=D",
+        "#top",
+        "mailto:a@b",
+        "//other.test/d/x",
+        "/e/x",
+        "?zip=.",
+        "a?delete",
+        "",
+    ]
     extra = """<!-- <a href="no"> --><script>'<a href="no">'</script><!--><A title="a>b" data-href=no HREF=c>"""
     assert list(await listed(site({"/d/": index("a", "./a#x", "/d/b?download", *others, extra=extra)}))) == [
         "a",
@@ -88,22 +122,37 @@ async def test_only_links_to_children_count() -> None:
         ("index", index("ok", "..%2Fbad"), "outside"),
         ("index", index("ok", "%2Fetc%2Fbad"), "outside"),
         ("index", index("ok", "%2e%2e/"), "outside"),
-        ("index", index("ok", "../../bad"), "outside"),
-        ("index", index("ok", "http://127.0.0.1:1/bad"), "outside"),
-        ("index", index("ok", "http://169.254.169.254/bad"), "outside"),
-        ("index", index("ok", "bad%00", "bad_"), "collision"),
+        ("index", index("ok", "../../bad.zip"), "elsewhere"),
+        ("index", index("ok", "http://169.254.169.254/bad.zip"), "elsewhere"),
         ("s3", bucket("d/ok", "d/../bad"), "outside"),
-        ("s3", bucket("d/ok", "d//bad"), "outside"),
-        ("s3", bucket("d/ok", "d/bad", "d/bad/x"), "collision"),
-        ("s3", bucket("d/ok", "d/bad/x", "d/bad"), "collision"),
+        ("s3", bucket("d/ok", "bad"), "outside"),
         ("s3", bucket("d/ok", "d/" + "bad/" * 101 + "x"), "long_path"),
         ("webdav", properties("/d/", "/d/ok", "/d/../bad"), "outside"),
-        ("webdav", properties("/d/", "http://127.0.0.1:1/d/ok", "/d/a%2Fbad"), "outside"),
+        ("webdav", properties("/d/", "http://127.0.0.1:1/d/ok", "/d/..%2Fbad"), "outside"),
     ],
 )
-async def test_bad_name_fails_unless_it_is_excluded(source: str, page: Response, code: str) -> None:
-    assert f"listing.{code}" in await failure(lambda _: page, source)
+async def test_bad_name_is_skipped(source: str, page: Response, code: str) -> None:
+    paths, skipped = await partly_listed(lambda _: page, source)
+    assert (paths, skipped.reason) == (["ok"], f"listing.{code}")
     assert "ok" in await listed(lambda _: page, source, exclude=("*bad*", ".."))
+
+
+@pytest.mark.parametrize(
+    ("source", "page", "names", "expected"),
+    [
+        ("index", index, ["a%00.x", "a_.x"], {"a_.x": "a_.x", "a_.1.x": "a%00.x"}),
+        ("index", index, ["%E9.x", "%C3%A9.x"], {"é.x": "%C3%A9.x", "é.1.x": "%E9.x"}),
+        ("s3", bucket, ["d/to//a", "d//b"], {"to/a": "to//a", "b": "/b"}),
+        ("s3", bucket, ["d/a//b", "d/a/b"], {"a/b": "a/b", "a/b.1": "a//b"}),
+        ("s3", bucket, ["d/a", "d/a/b", "d/a.1"], {"a.1": "a.1", "a.2": "a", "a/b": "a/b"}),
+    ],
+)
+async def test_taken_name_gets_a_number_in_any_order(
+    source: str, page: Callable[..., Response], names: list[str], expected: dict[str, str]
+) -> None:
+    for response in (page(*names), page(*reversed(names))):
+        found = await listed(site({"/": response, "/d/": response}), source)
+        assert {path: entry.url.partition("/d/")[2] for path, entry in found.items()} == expected
 
 
 @pytest.mark.parametrize(
@@ -120,16 +169,101 @@ async def test_bad_name_fails_unless_it_is_excluded(source: str, page: Response,
         (redirect("/d/"), "listing.redirected"),
     ],
 )
-async def test_unreadable_subfolder_fails_the_listing(page: Response, code: str) -> None:
+async def test_unreadable_subfolder_is_skipped(page: Response, code: str) -> None:
     script = site({"/d/": index("ok", "sub/"), "/d/sub/": page})
-    assert code in await failure(script)
+    paths, skipped = await partly_listed(script)
+    assert (paths, skipped.path, skipped.is_blocking) == (["ok"], "sub", True)
+    assert code in skipped.reason
     assert list(await listed(script, exclude=("sub",))) == ["ok"]
+    assert code in await failure(site({"/d/": index("sub/"), "/d/sub/": page}))
 
 
-@pytest.mark.parametrize("path", ["/d/", "/d/sub/", "/d/file"])
+async def test_viewer_beside_an_archive_hides_nothing() -> None:
+    script = site({"/d/": index("set.zip", "set.zip/"), "/d/set.zip/": redirect("/view.php"), "/view.php": index("x")})
+    paths, skipped = await partly_listed(script)
+    assert (paths, skipped.path, skipped.is_blocking) == (["set.zip"], "set.zip", False)
+
+
+async def test_own_page_of_a_subfolder_gives_the_files_that_it_links_to() -> None:
+    own = Response(
+        200, HTML | {"Last-Modified": "Wed, 01 Jan 2025 00:00:00 GMT"}, b'<a href="a.zip"><a href="../b.zip">'
+    )
+    paths, skipped = await partly_listed(site({"/d/": index("sub/"), "/d/sub/": own}))
+    assert (paths, skipped) == (["b.zip", "sub/a.zip", "sub/index.html"], SkippedEntry("sub", "listing.hidden", True))
+
+
+async def test_folder_may_redirect_to_another_one_of_the_group() -> None:
+    script = site({"/d/": index("latest/"), "/d/latest/": redirect("/d/v2/"), "/d/v2/": index("a")})
+    assert list(await listed(script)) == ["latest/a"]
+
+
+async def test_link_that_is_not_understood_is_named() -> None:
+    paths, skipped = await partly_listed(site({"/d/": index("a", "?node=5&token=secret", "?sort=size")}))
+    assert (paths, skipped.is_blocking) == (["a"], True)
+    assert "?node=5" in skipped.reason and "secret" not in skipped.reason
+
+
+async def test_entry_on_another_server_is_missed() -> None:
+    page = index("a", extra='<a href="//other.test/b.iso">b.iso</a>')
+    assert await partly_listed(site({"/d/": page})) == (["a"], SkippedEntry("b.iso", "listing.elsewhere", True))
+
+
+async def test_link_may_select_a_subfolder_of_a_script() -> None:
+    script = site(
+        {"/d/?dir=s": index("?dir=", "?dir=t", "top.zip", "s/a.zip", "?dir=s/b"), "/d/?dir=s/b": index("s/b/c")}
+    )
+    found = await listing_of(script, rest="?dir=s")
+    assert (found.name, [entry.path for _, entry in found.entries]) == ("s", ["a.zip", "b/c"])
+
+
+async def test_loop_is_left_out_but_a_folder_that_repeats_by_chance_is_not() -> None:
+    def script(request: Request) -> Response:
+        is_in_loop = request.path.startswith("/d/s/s/")
+        return index("b.x", "up/") if is_in_loop else index("a.x", "s/")
+
+    paths, skipped = await partly_listed(script)
+    assert (paths, skipped) == (["a.x", "s/a.x", "s/s/b.x"], SkippedEntry("s/s/up", "listing.loop"))
+
+
+@pytest.mark.parametrize("rest", ["s/Tok3n", "index.php/s/Tok3n?path=%2F"])
+async def test_nextcloud_share_is_read_with_webdav(rest: str) -> None:
+    address = "/d/public.php/dav/files/Tok3n/"
+    script = site({address: properties(address, f"{address}a")})
+    for source in ("", "nextcloud"):
+        assert list(await listed(script, source, rest=rest)) == ["a"]
+
+
+async def test_large_pages_of_all_listings_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each page fits only alone, and all begin at the same time."""
+    monkeypatch.setattr(page_budget, "BUDGET_BYTES", 1_000_000)
+    monkeypatch.setattr(page_budget, "FREE_BYTES", 0)
+    large = Response(200, HTML | {"Content-Encoding": "gzip"}, gzip.compress(bytes(index("a.x").body) + b" " * 900_000))
+    script = site({"/d/": index(*(f"{n}/" for n in range(4)))} | {f"/d/{n}/": large for n in range(4)})
+    open_pages: list[pages.Page] = []
+    held = []
+    read = pages.Pages._read
+
+    async def watched_read(*arguments: Any, **keywords: Any) -> pages.Page:
+        open_pages.append(page := await read(*arguments, **keywords))
+        held.append(sum(len(one.body) for one in open_pages))
+        return page
+
+    monkeypatch.setattr(pages.Pages, "_read", watched_read)
+    network = Network(Resolver().addresses, allow_local=True)
+    shared = lister.SourceLister(network, SystemClock())
+    async with scripted(script) as server:
+        spec = TaskSpec(urls=(f"{server.url}/d/",), group=GroupSpec(source="index"))
+        found = await asyncio.gather(*(shared.list_files(spec) for _ in range(3)))
+        await network.close()
+    assert [listing.file_count for listing in found] == [4, 4, 4]
+    assert 900_000 < max(held) <= 1_000_000
+    assert shared._budget._left == 1_000_000
+
+
+@pytest.mark.parametrize("path", ["/d/", "/d/sub/"])
 async def test_redirect_to_this_machine_is_refused(path: str) -> None:
     async with scripted(lambda _: index("secret")) as private:
-        pages = {"/d/": index("file", "sub/"), "/d/sub/": index(), path: redirect(private.url + path)}
+        pages = {"/d/": index("sub/"), path: redirect(private.url + path)}
         assert "failure.local_server" in await failure(site(pages))
         assert not private.requests
 
@@ -146,7 +280,8 @@ async def test_redirect_to_this_machine_is_refused(path: str) -> None:
 )
 async def test_index_is_read_page_by_page(first: Response, second: str) -> None:
     assert list(await listed(site({"/d/": first, second: index("/d/b", "/d/?page=1")}))) == ["a", "b"]
-    assert "listing.failed" in await failure(site({"/d/": first, second: Response(403)}))
+    paths, skipped = await partly_listed(site({"/d/": first, second: Response(403)}))
+    assert (paths, skipped.path, skipped.is_blocking) == (["a"], "", True)
 
 
 async def test_query_turns_the_page_of_a_link_without_a_slash() -> None:
@@ -165,7 +300,7 @@ async def test_each_folder_has_its_own_limit_of_pages(monkeypatch: pytest.Monkey
 
 
 async def test_names_of_one_folder_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walk, "MAX_FOLDER_BYTES", 5)
+    monkeypatch.setattr(folder_tree, "MAX_FOLDER_CHARS", 5)
     assert "listing.too_large" in await failure(lambda _: index("abc", "def"))
     assert "listing.too_large" in await failure(lambda _: properties("/d/abc", "/d/def"))
 
@@ -173,7 +308,8 @@ async def test_names_of_one_folder_are_limited(monkeypatch: pytest.MonkeyPatch) 
 async def test_refused_webdav_folder_is_not_empty() -> None:
     refused = b"<href>/d/s/</href><propstat><status>HTTP/1.1 403 Forbidden</status></propstat>"
     page = Response(207, body=b"<multistatus><response>%b</response></multistatus>" % refused)
-    assert "listing.subfolder" in await failure(site({"/d/": properties("/d/a", "/d/s/"), "/d/s/": page}))
+    script = site({"/d/": properties("/d/a", "/d/s/"), "/d/s/": page})
+    assert await partly_listed(script) == (["a"], SkippedEntry("s", "listing.malformed", True))
 
 
 async def test_quote_in_an_unquoted_link_is_part_of_the_name() -> None:
@@ -189,7 +325,8 @@ async def test_busy_webdav_server_is_not_listed_by_its_index_page() -> None:
 
 
 async def test_next_page_on_another_server_is_refused() -> None:
-    assert "listing.redirected" in await failure(lambda _: index("a", extra='<a rel=next href="//other.test/d/">'))
+    _, skipped = await partly_listed(site({"/d/": index("a", extra='<a rel=next href="//other.test/d/">')}))
+    assert skipped.is_blocking and "listing.redirected" in skipped.reason
 
 
 async def test_link_to_one_page_lists_the_whole_folder() -> None:
@@ -256,10 +393,12 @@ async def test_endless_listings_end(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "listing.endless" in await failure(lambda _: bucket(token=str(next(numbers))), "s3")
     assert "listing.endless" in await failure(lambda _: index("a", f"?page={next(numbers)}"))
     assert "listing.loop" in await failure(lambda _: index("a/", "b/"))
-    assert "listing.long_path" in await failure(lambda _: index(f"{next(numbers)}/", "b/"))
+    assert "listing.long_path" in await failure(lambda _: index(f"{next(numbers)}/"))
+    monkeypatch.setattr(folder_tree, "MAX_FOLDERS", 200)
+    assert "listing.too_large" in await failure(lambda _: index(f"{next(numbers)}/", "b/"))
     monkeypatch.setattr(walk, "MAX_ENTRIES", 2)
     assert "listing.too_many" in await failure(lambda _: index("a", "b", "c"))
-    monkeypatch.setattr(walk, "MAX_PAGE_BYTES", 10_000)
+    monkeypatch.setattr(page_budget, "BUDGET_BYTES", 10_000)
     bomb = Response(200, HTML | {"Content-Encoding": "gzip"}, gzip.compress(b" " * 20_000))
     assert "listing.too_large" in await failure(lambda _: bomb)
     monkeypatch.setattr(lister, "LISTING_TIMEOUT_S", 0.05)

@@ -34,7 +34,7 @@ from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
 from ariacluster_ui.presenters.groups import change_rows, path_in_group, result_text
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
-from ariacluster_ui.presenters.tasks import file_list_warnings
+from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
 LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
 """Seconds for which a shared link can work."""
@@ -70,6 +70,8 @@ class TaskDialogs(TaskActions):
             dialog(task)
         elif action == "sync":
             await self.sync(task)
+        elif action == "accept_skipped":
+            self.accept_skipped(task)
         elif action == "exclude_failed":
             with self._layout.showing_errors():
                 await self.exclude_failed(task)
@@ -115,6 +117,20 @@ class TaskDialogs(TaskActions):
                     danger=bool(changed),
                 )
         await self.on_change()
+
+    def accept_skipped(self, task: TaskResource) -> None:
+        """Name the entries that the listing of a group has skipped, and offer to complete it without them."""
+        if task.group is None:
+            return
+        client, skipped = self._layout.store.client, task.group.skipped
+
+        async def submit(_: dict[str, Any]) -> None:
+            request = SyncRequest(exclude=skipped.accept_with)
+            await self._finish(client.sync_group(task.id, request), t("folder.accept.done", name=task.name))
+
+        fields = [{"name": "changes", "type": "changes", "rows": skipped_rows(skipped)}]
+        heading, text, action = t("folder.accept.title"), t("folder.accept.text"), t("task.do.accept_skipped")
+        open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     async def exclude_failed(self, task: TaskResource) -> None:
         """Name the failed files of a group, and offer to complete it without them."""

@@ -42,6 +42,7 @@ ACTIONS: dict[str, Action] = {
     "relink": Action("link", form=True, bulk=False),
     "sync": Action("refresh-cw", form=True, bulk=False),
     "exclude_failed": Action("check", form=True, bulk=False),
+    "accept_skipped": Action("check", form=True, bulk=False),
     "add_folder": Action("folder", form=True, bulk=False),
     "keep": Action("check", bulk=False),
     "log_in": Action("log-in", form=True, bulk=False),
@@ -69,7 +70,18 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
 """By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
 
 GROUP_ACTIONS = (
-    *("pause", "resume", "redownload", "retry", "exclude_failed", "cancel_copies", "sync", "log_in", "edit"),
+    *(
+        "pause",
+        "resume",
+        "redownload",
+        "retry",
+        "exclude_failed",
+        "accept_skipped",
+        "cancel_copies",
+        "sync",
+        "log_in",
+        "edit",
+    ),
     *("share", "copy", "move", "verify", "edit_delivery", "cancel", "remove", "delete"),
 )
 """All that a group can have, the most common action first."""
@@ -115,6 +127,8 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
         offered.add("log_in")
         if has_files and 0 < group.files_by_status.get("failed", 0) <= MAX_EXCLUDED_FILES:
             offered.add("exclude_failed")
+        if group.skipped.blocking_count and group.files_by_status.keys() == {"completed"}:
+            offered.add("accept_skipped")
     return [action for action in GROUP_ACTIONS if action in offered]
 
 

@@ -9,7 +9,7 @@ from ariacluster.messages import message_or_text
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
 from ariacluster.protocol.resources import FILE_STATES, TaskFileResource, TaskResource
 from ariacluster_ui.i18n import t
-from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS
+from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS, skipped_rows
 
 
 class Choice(NamedTuple):
@@ -81,6 +81,7 @@ def _folders_above(path: str) -> Iterator[str]:
 
 
 def preview_row(preview: GroupPreview) -> dict[str, Any]:
+    odd_entries = Changes(renamed=preview.changes.renamed, skipped=preview.changes.skipped)
     return {
         "name": preview.name,
         "folder": preview.folder,
@@ -92,7 +93,7 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
             preview.space_problem_code, preview.space_problem_values, preview.space_problem
         ),
         "group": preview.group,
-        "changes": change_rows(preview.changes if preview.group else Changes(renamed=preview.changes.renamed)),
+        "changes": change_rows(preview.changes if preview.group else odd_entries),
         "changed": preview.changes.changed.count,
     }
 
@@ -117,7 +118,8 @@ def change_rows(changes: Changes) -> list[dict[str, Any]]:
     rows.append(("unchanged", changes.unchanged_count - changes.unverified_count, 0, []))
     rows.append(("unverified", changes.unverified_count, 0, []))
     rows.append(("mixed", changes.mixed_count, 0, []))
-    return [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]
+    found = [{"kind": kind, "count": count, "size": size, "paths": paths} for kind, count, size, paths in rows if count]
+    return [*skipped_rows(changes.skipped), *found]
 
 
 class FileView(NamedTuple):

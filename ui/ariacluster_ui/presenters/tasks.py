@@ -10,7 +10,13 @@ from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
 from ariacluster.messages import message_or_text
-from ariacluster.protocol.resources import LiveResource, LocationResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import (
+    LiveResource,
+    LocationResource,
+    SkippedResource,
+    TaskResource,
+    TransferResource,
+)
 from ariacluster.protocol.routes import SORTS
 from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.allowed_actions import allowed_actions
@@ -145,6 +151,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "checksum": task.checksum,
         "info_hash": task.info_hash,
         "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
+        "skipped": skipped_rows(task.group.skipped) if task.group else [],
         "source": task.group and {name: getattr(task.group, name) for name in ("revision", "include", "exclude")},
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
@@ -283,6 +290,18 @@ def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
+    """Return rows for `controls/group_changes.js`, with a reason for each path."""
+    rows = []
+    for kind, count in (("blocking", skipped.blocking_count), ("skipped", skipped.count - skipped.blocking_count)):
+        entries = [entry for entry in skipped.entries if entry.is_blocking == (kind == "blocking")]
+        paths = [entry.path or "." for entry in entries]
+        reasons = [message_or_text(entry.reason_code, entry.reason_values, entry.reason) for entry in entries]
+        if count:
+            rows.append({"kind": kind, "count": count, "size": 0, "paths": paths, "reasons": reasons})
+    return rows
+
+
 def _group_row(task: TaskResource) -> dict[str, Any] | None:
     if (group := task.group) is None:
         return None
@@ -320,6 +339,8 @@ def _group_advice(task: TaskResource) -> dict[str, Any] | None:
     if task.status != "failed":
         return None
     actions = [action for action in allowed_actions(task) if action in ("retry", "exclude_failed")]
+    if "accept_skipped" in allowed_actions(task):
+        return {"text": "task.advice.skipped", "actions": ["sync", "accept_skipped"]}
     if task.needs_login:
         return {"text": "task.advice.log_in", "actions": ["log_in", *actions]}
     return {"text": "task.advice.retry", "actions": actions}

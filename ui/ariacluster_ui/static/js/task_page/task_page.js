@@ -19,6 +19,7 @@ import { saveFiles } from "ariacluster/files/save.js";
 import { groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
 import { FileRow } from "ariacluster/task_page/file_row.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
+import { GroupChanges } from "ariacluster/controls/group_changes.js";
 import { GroupFiles } from "ariacluster/task_page/group_files.js";
 import { NodeShares } from "ariacluster/task_page/node_shares.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
@@ -30,7 +31,7 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { CopiesCard, FileRow, FirstFileChoice, GroupFiles, Icon, Menu, NodeChip, NodeShares, TorrentCard },
+  components: { CopiesCard, FileRow, FirstFileChoice, GroupChanges, GroupFiles, Icon, Menu, NodeChip, NodeShares, TorrentCard },
   props: { icons: Object },
   emits: ["action", "choose", "files", "find", "ready", "start"],
   data: () => ({
@@ -266,6 +267,7 @@ export default {
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
       <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
   </section>
+  <section v-if="task.skipped.length" class="ac-card ac-task-skipped"><div class="ac-card-head"><h2>{{ t('folder.skipped') }}</h2></div><GroupChanges :rows="task.skipped"/></section>
   <GroupFiles v-if="task.group" :task="task" @view="$emit('files', $event)" @share="$emit('action', {action: 'share', file: $event})"/>
   <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
   <section v-if="!task.group || links.length" class="ac-card ac-task-files"><template v-if="!task.file_choice && !task.group"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>

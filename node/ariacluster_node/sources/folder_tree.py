@@ -1,0 +1,250 @@
+"""Read a folder and its subfolders one by one, as index pages, WebDAV, FTP and SFTP require."""
+
+import asyncio
+import marshal
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from itertools import accumulate
+from typing import NamedTuple
+
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.listing import Entry
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.sources.entry_table import ROWS_PER_QUERY, TemporaryDatabase
+from ariacluster_node.sources.pages import CONNECTIONS, LimitReached
+from ariacluster_node.sources.paths import clean_path, problem_of
+from ariacluster_node.sources.walk import MAX_KEPT_CHARS, Walk, check_count
+from ariacluster_node.system.concurrency import in_turns, race
+
+MAX_FOLDERS = 250_000
+
+MAX_FOLDER_CHARS = 32 * 1024 * 1024
+"""Limit of the names in one folder. It is enough for 100,000 files with the longest names."""
+
+MAX_REPEATS = 24
+"""Folders on one path that may look like one above them. After 32 or 40 symbolic links, a loop would seem to end."""
+
+
+class Child(NamedTuple):
+    """A file or subfolder. `size` and `version`: see `Entry`."""
+
+    name: str
+    """As the server has it. It has slashes if a page links to something further down."""
+    url: str
+    is_folder: bool = False
+    size: int | None = None
+    version: str = ""
+    is_unsure: bool = False
+    """Only a further request can tell whether this file is a folder."""
+    is_nameless: bool = False
+    """Its `name` is only the end of a link such as `get.php?id=5`."""
+    saved_as: str = ""
+    """The path that the server has revealed for a nameless file. Several may have the same one."""
+
+
+class _Level(NamedTuple):
+    """A folder on the way to another one."""
+
+    fingerprint: int
+    """A hash of the names in it."""
+    child_count: int
+    path_length: int
+
+
+class Folder:
+    """A folder that is being read. Its children are stored on the disk as they are added."""
+
+    def __init__(self, tree: "_Tree", number: int, url: str, path: str) -> None:
+        self.url = url
+        self.path = path
+        """As the server has it; empty for the folder of the group."""
+        self.number = number
+        self.child_count = self.fingerprint = 0
+        self._tree = tree
+        self._chars = 0
+
+    def path_of(self, name: str) -> str:
+        return f"{self.path}/{name}" if self.path else name
+
+    def add(self, child: Child, *, rank: int = 0, from_top: bool = False) -> None:
+        """Add a child. Of several links to it, that with the lowest `rank` counts. Raises `LimitReached`.
+
+        `from_top`: its name is relative to the folder of the group.
+        """
+        self._chars += len(child.name)
+        if self._chars > MAX_FOLDER_CHARS:
+            raise LimitReached("listing.too_large")
+        path = child.name if from_top else self.path_of(child.name)
+        if not {"", ".", ".."}.isdisjoint(child.name.split("/")):
+            self._tree.walk.skip(path, "listing.outside")
+            return
+        if not from_top:
+            self.child_count += 1
+            self.fingerprint += hash(child.name)
+        self._tree.store(self.number, child._replace(name=path), rank)
+
+    def children(self) -> Iterator[Child]:
+        """Yield the children that no other folder has linked to before. Their names are whole paths."""
+        return self._tree.children_of(self.number)
+
+    def correct(self, child: Child, corrected: Child | None) -> None:
+        """Replace or remove one of the `children`."""
+        self._tree.correct(self.number, child, corrected)
+
+    def skip_rest(self, reason: str) -> None:
+        """Note that the folder may have further children."""
+        self._tree.walk.skip(self.path, reason)
+
+
+Read = Callable[[Folder], Awaitable[None]]
+"""Adds the children of a folder. If it raises `GatewayError` or `ListingFailed`, those that it has added still count."""
+
+
+async def add_tree(walk: Walk, url: str, read: Read, workers: int = CONNECTIONS) -> None:
+    """Add the files in and below a folder. Raises the error of `read` only if nothing at all could be read."""
+    with closing(TemporaryDatabase()) as database:
+        await _Tree(walk, database, read).run(url, workers)
+
+
+class _Tree:
+    """All children that were found, and the folders that are still to be read."""
+
+    def __init__(self, walk: Walk, database: TemporaryDatabase, read: Read) -> None:
+        self.walk = walk
+        self._run = database.run
+        self._read = read
+        self._run(
+            "CREATE TABLE found (id INTEGER PRIMARY KEY, path BLOB, is_folder, parent, rank, child, UNIQUE (path, is_folder))"
+        )
+        self._run("CREATE INDEX by_parent ON found (parent)")
+        self._run("CREATE TABLE unread (path BLOB PRIMARY KEY, depth, folder) WITHOUT ROWID")
+        self._run("CREATE INDEX by_depth ON unread (depth)")
+        self._tickets: asyncio.Queue[None] = asyncio.Queue()
+        """One for each row that was added to `unread`."""
+        self._loops: set[str] = set()
+        self._child_count = self._folder_count = self._stored_bytes = 0
+
+    async def run(self, url: str, workers: int) -> None:
+        self._enqueue(url, "", [])
+        await race(self._tickets.join(), *(self._work() for _ in range(workers)))
+        # A loop is noticed only after many of its files were found, so no file is final before this.
+        async for child in in_turns(self._children("NOT is_folder")):
+            self.walk.add(
+                Entry(path=child.saved_as or child.name, url=child.url, size=child.size, version=child.version)
+            )
+
+    def store(self, parent: int, child: Child, rank: int) -> None:
+        data = marshal.dumps(tuple(child))
+        self._count_bytes(len(data))
+        self._child_count += self._run(
+            "INSERT INTO found VALUES (NULL, ?, ?, ?, ?, ?) ON CONFLICT (path, is_folder) DO UPDATE"
+            " SET rank = excluded.rank, child = excluded.child WHERE parent = excluded.parent AND rank > excluded.rank",
+            *(_key(child.name), child.is_folder, parent, rank, data),
+        ).rowcount
+        check_count(self._child_count - self._folder_count)
+
+    def correct(self, parent: int, child: Child, corrected: Child | None) -> None:
+        # The row stays, so that another link to the child doesn't bring it back.
+        is_same = corrected is not None and (corrected.name, corrected.is_folder) == (child.name, child.is_folder)
+        data = marshal.dumps(tuple(corrected)) if corrected and is_same else None
+        self._run(
+            "UPDATE found SET child = ? WHERE path = ? AND is_folder = ?", data, _key(child.name), child.is_folder
+        )
+        if corrected and not is_same:
+            self.store(parent, corrected, 0)
+
+    def children_of(self, parent: int) -> Iterator[Child]:
+        return self._children("parent = ?", parent)
+
+    def _children(self, condition: str, *values: int) -> Iterator[Child]:
+        query = f"SELECT id, child FROM found WHERE {condition} AND id > ? ORDER BY id LIMIT ?"
+        last = 0
+        while rows := self._run(query, *values, last, ROWS_PER_QUERY).fetchall():
+            yield from (Child(*marshal.loads(data)) for _, data in rows if data)
+            last = rows[-1][0]
+
+    def _count_bytes(self, size: int) -> None:
+        self._stored_bytes += size
+        if self._stored_bytes > MAX_KEPT_CHARS:
+            raise LimitReached("listing.too_large")
+
+    def _enqueue(self, url: str, path: str, above: list[_Level]) -> None:
+        self._folder_count += 1
+        if self._folder_count > MAX_FOLDERS:
+            raise LimitReached("listing.too_large")
+        data = marshal.dumps((self._folder_count, url, path, [tuple(level) for level in above]))
+        self._count_bytes(len(data))
+        self._run("REPLACE INTO unread VALUES (?, ?, ?)", _key(path), len(above), data)
+        self._tickets.put_nowait(None)
+
+    async def _work(self) -> None:
+        while True:
+            await self._tickets.get()
+            # Depth first, because a loop that branches has millions of folders in its upper levels.
+            if row := self._run("SELECT path, folder FROM unread ORDER BY depth DESC LIMIT 1").fetchone():
+                self._run("DELETE FROM unread WHERE path = ?", row[0])
+                number, url, path, above = marshal.loads(row[1])
+                await self._visit(Folder(self, number, url, path), [_Level(*level) for level in above])
+            self._tickets.task_done()
+
+    async def _visit(self, folder: Folder, above: list[_Level]) -> None:
+        try:
+            await self._read(folder)
+        except LimitReached:
+            raise
+        except (GatewayError, ListingFailed) as error:
+            if not (folder.path or folder.child_count):
+                raise
+            # Beside `set.zip`, some sites have a link `set.zip/` to a viewer.
+            is_view = not folder.child_count and self._is_file(folder.path)
+            self.walk.skip(folder.path, error.message, may_hide_files=not is_view)
+        levels = [*above, _Level(folder.fingerprint, folder.child_count, len(folder.path))]
+        async for child in in_turns(self._children("parent = ? AND is_folder", folder.number)):
+            if self.walk.is_excluded(child.name):
+                continue
+            if problem := problem_of(clean_path(child.name)):
+                self.walk.skip(child.name, problem)
+            else:
+                self._enqueue(child.url, child.name, levels)
+        self._leave_loop(folder.path, levels)
+
+    def _is_file(self, path: str) -> bool:
+        query = "SELECT 1 FROM found WHERE path = ? AND NOT is_folder AND child NOTNULL"
+        return bool(self._run(query, _key(path)).fetchone())
+
+    def _leave_loop(self, path: str, levels: list[_Level]) -> None:
+        """If the folder is in a loop, forget all that was found in that loop."""
+        parents = accumulate(path.split("/"), "{}/{}".format)
+        loop = next((parent for parent in parents if parent in self._loops), None)
+        if loop is None:
+            if (start := _start_of_loop(levels)) is None:
+                return
+            loop = path[: start.path_length]
+            self._loops.add(loop)
+            # Folders that have nothing but one subfolder may be a long chain with files at its end.
+            self.walk.skip(loop, "listing.loop", may_hide_files=start.child_count == 1)
+        below = _key(f"{loop}/"), _key(f"{loop}0")  # "0" follows "/"
+        self._run("DELETE FROM found WHERE path >= ? AND path < ?", *below)
+        self._run("DELETE FROM unread WHERE path >= ? AND path < ?", *below)
+        self.walk.forget_skipped_below(loop)
+
+
+def _start_of_loop(levels: list[_Level]) -> _Level | None:
+    """Return the first folder of a loop, if enough folders on a path repeat one above them."""
+    counts = Counter[int]()
+    repeats = 0
+    for level in levels:
+        if counts[level.fingerprint]:
+            # A large folder is less likely to repeat by chance, and costs more to read again.
+            repeats += min(1 + level.child_count // 10, MAX_REPEATS // 2)
+        counts[level.fingerprint] += 1
+    if repeats <= MAX_REPEATS:
+        return None
+    # Another folder on the path may have repeated once by chance, and its files are real.
+    [(most_frequent, _)] = counts.most_common(1)
+    return [level for level in levels if level.fingerprint == most_frequent][1]
+
+
+def _key(path: str) -> bytes:
+    return path.encode(errors="surrogatepass")

@@ -1,0 +1,205 @@
+"""Request the pages of one listing: at the pace that the server allows, and within the node's budget of memory."""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
+from io import BytesIO
+
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.listing import MAX_ENTRIES
+from ariacluster.domain.task import FailureKind
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
+from ariacluster_node.gateway.response_headers import encoding_of
+from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
+from ariacluster_node.state.retry import TIMEOUT
+
+CONNECTIONS = 6
+"""As in browsers. Python's `http.server` drops further ones that arrive at the same time."""
+
+MAX_TOTAL_BYTES = 1024 * MAX_ENTRIES
+
+RETRY_DELAYS_S = (0.25, 1.0, 3.0)
+
+RATE_LIMIT_DELAYS_S = {503: (1.0, 3.0, 8.0), 429: (1.0, 3.0, 8.0, 15.0, 35.0)}
+"""Further delays, by status, once the server has answered other requests. Many limits are for a minute."""
+
+MAX_WAIT_S = 300
+"""The longest wait that a server may ask for. Hugging Face resets its limits after this time."""
+
+MIN_GAP_S, MAX_GAP_S = 0.05, 1.5
+"""The time between two requests to a server that has been busy. It doubles with each refusal."""
+
+GAP_AFTER_SUCCESS = 0.9
+"""Each answer shortens that time by this factor, so about one request in seven tests the limit."""
+
+FAILURES_TO_GIVE_UP = CONNECTIONS
+"""After so many pages in a row have failed with all their retries, the others get one try each."""
+
+_NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
+
+Wants = Callable[[Response], bool]
+
+
+class LimitReached(ListingFailed):
+    """The listing as a whole can't go on, so skipping a folder doesn't help."""
+
+
+class Page:
+    """A whole response. Close it before you request another one."""
+
+    def __init__(self, response: Response, body: bytes, release: Callable[[], None]) -> None:
+        self.url = response.url
+        """After redirects."""
+        self.headers: Mapping[str, str] = response.headers
+        self.size = response.extent.size
+        """According to the headers."""
+        self.is_redirected = bool(response.redirects)
+        self.body = body
+        self._release = release
+
+    @property
+    def next_link(self) -> str:
+        """The next page according to the header `Link` (RFC 8288); empty if there is none."""
+        found = _NEXT.search(",".join(value for name, value in self.headers.items() if name.lower() == "link"))
+        return found[1] if found else ""
+
+    def close(self) -> None:
+        """Drop the body, and give its memory back."""
+        self.body = b""
+        self._release()
+
+
+class _Pace:
+    """Spaces out the requests to a server that refuses some. Times are those of the event loop."""
+
+    def __init__(self) -> None:
+        self._gap_s = self._last_start = self._slowed_at = self._not_before = 0.0
+        self._turn = asyncio.Lock()
+
+    async def wait(self) -> float:
+        """Return the time once a request may start."""
+        now = asyncio.get_running_loop().time
+        async with self._turn:
+            if (delay := max(self._last_start + self._gap_s, self._not_before) - now()) > 0:
+                await asyncio.sleep(delay)
+            self._last_start = now()
+        return self._last_start
+
+    def slow_down(self, started_at: float, wait_s: float) -> None:
+        now = asyncio.get_running_loop().time()
+        self._not_before = max(self._not_before, now + wait_s)
+        if started_at >= self._slowed_at:  # Requests that were under way together count as one refusal.
+            self._gap_s = min(max(2 * self._gap_s, MIN_GAP_S), MAX_GAP_S)
+            self._slowed_at = now
+
+    def speed_up(self) -> None:
+        self._gap_s *= GAP_AFTER_SUCCESS
+
+
+class Pages:
+    """The HTTP requests of one listing."""
+
+    def __init__(self, session: Session, budget: PageBudget) -> None:
+        self._session = session
+        self._budget = budget
+        self._shares: set[Share] = set()
+        self._connections = asyncio.Semaphore(CONNECTIONS)
+        self._pace = _Pace()
+        self._received_bytes = self._failures_in_a_row = 0
+        self._has_answered = False
+
+    async def fetch(
+        self,
+        url: str,
+        headers: Mapping[str, str] | None = None,
+        method: str = "GET",
+        *,
+        wants: Wants | None = lambda _: True,
+        weight: int = 1,
+    ) -> Page:
+        """Request a page, and again if the server is busy or the connection breaks.
+
+        The body stays empty unless `wants` accepts the response by its `head`. `weight`: the bytes of memory that the caller
+        needs for each byte of the body. Raises `GatewayError` and `ListingFailed`.
+        """
+        tries = 0
+        while True:
+            started_at = await self._pace.wait() if self._failures_in_a_row < FAILURES_TO_GIVE_UP else 0.0
+            try:
+                page = await self._request(url, headers or {}, method, None if method == "HEAD" else wants, weight)
+            except GatewayError as error:
+                delays = list(self._delays_after(error))
+                if tries >= len(delays):
+                    self._failures_in_a_row += bool(delays)
+                    raise
+                if error.kind is FailureKind.THROTTLED and self._has_answered:
+                    self._pace.slow_down(started_at, error.retry_after / 1000)
+                await asyncio.sleep(max(delays[tries], error.retry_after / 1000))
+                tries += 1
+            else:
+                self._has_answered, self._failures_in_a_row = True, 0
+                self._pace.speed_up()
+                return page
+
+    def _delays_after(self, error: GatewayError) -> Iterator[float]:
+        """Yield the delay before each retry that such an error deserves."""
+        is_temporary = error.kind is FailureKind.THROTTLED or error.status in (TRY_AGAIN, 500)
+        takes_too_long = error.code == TIMEOUT or error.retry_after > MAX_WAIT_S * 1000
+        if not is_temporary or takes_too_long or self._failures_in_a_row >= FAILURES_TO_GIVE_UP:
+            return
+        yield from RETRY_DELAYS_S
+        if self._has_answered:
+            yield from RATE_LIMIT_DELAYS_S.get(error.status, ())
+
+    async def _request(
+        self, url: str, headers: Mapping[str, str], method: str, wants: Wants | None, weight: int
+    ) -> Page:
+        async def request(*, may_wait: bool) -> Page:
+            async with self._connections:
+                with closing(await self._session.get(url, headers, method=method)) as response:
+                    if wants is None or not await _is_wanted(response, wants):
+                        return Page(response, b"", lambda: None)
+                    return await self._read(response, weight, may_wait=may_wait)
+
+        try:
+            return await request(may_wait=False)
+        except NoRoom:
+            pass
+        async with self._budget.right_to_wait:
+            return await request(may_wait=True)
+
+    async def _read(self, response: Response, weight: int, *, may_wait: bool) -> Page:
+        share = Share(self._budget)
+        self._shares.add(share)
+
+        def release() -> None:
+            share.release()
+            self._shares.discard(share)
+
+        with BytesIO() as body, ExitStack() as on_error:
+            on_error.callback(release)
+            async for block in response.blocks():
+                await share.grow_to(weight * (body.tell() + len(block)), may_wait=may_wait)
+                self.count_received(body.write(block))
+            on_error.pop_all()
+            return Page(response, body.getvalue(), release)
+
+    def count_received(self, size: int) -> None:
+        """Raise `LimitReached` once the server has sent more bytes than the largest listing has."""
+        self._received_bytes += size
+        if self._received_bytes > MAX_TOTAL_BYTES:
+            raise LimitReached("listing.too_large")
+
+    def close(self) -> None:
+        """Give back the memory of pages that a failed listing has left open."""
+        while self._shares:
+            self._shares.pop().release()
+
+
+async def _is_wanted(response: Response, wants: Wants) -> bool:
+    if encoding_of(response.headers):
+        await response.decompress()
+    await response.read_head()
+    return wants(response)
