@@ -83,6 +83,21 @@ def button(within: Page | Locator, name: str) -> Locator:
     return within.get_by_role("button", name=name, exact=True)
 
 
+@pytest.mark.slow
+async def test_skipped_entry_is_shown_and_accepted(watched: Watched, server: Server) -> None:
+    server.files.update({"gaps/a.txt": "a", "gaps/closed/": GONE})
+    page = await watched.open("/tasks?add=")
+    await page.locator("[name=text]").fill(f"{server.url}gaps/")
+    await expect(page.locator("dialog .ac-changes li")).to_contain_text(["closed"])
+    await button(page, "Add folder").click()
+    await page.locator(".ac-status-failed").get_by_role("link", name="gaps", exact=True).click()
+    await expect(page.locator(".ac-task-skipped li")).to_contain_text(["404"])
+    assert await watched.violations() == []
+    await button(page.locator(".ac-task-error"), "Complete without them").click()
+    await button(page.locator("dialog"), "Complete without them").click()
+    await expect(page.locator(".ac-task-summary")).to_contain_text("Completed")
+
+
 async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server: Server, node: Node) -> None:
     server.files.update({f"album/{name}": "old" for name in ("a.txt", "cd/[1].txt", "cd/1.txt", "x.log")})
     page = await watched.open("/tasks?add=")

@@ -17,7 +17,7 @@ from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.pages import Page
-from ariacluster_node.sources.paths import clean_path, problem_of, shown
+from ariacluster_node.sources.paths import clean_path, problem_of
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
@@ -122,7 +122,7 @@ def _entry(folder: HubFolder, item: _Item) -> Entry:
     prefix = folder.path and f"{folder.path}/"
     if problem := problem_of(clean_path(item.path)) if item.path.startswith(prefix) else "listing.outside":
         # Git has no such paths, so the rest can't be trusted either.
-        raise ListingFailed("group.file_error", path=shown(item.path), error=problem)
+        raise ListingFailed(problem)
     # Gated repositories may show asterisks in place of a hash.
     blob = item.oid if re.fullmatch(r"[0-9a-f]{40}", item.oid) else ""
     size, checksum = item.size, None

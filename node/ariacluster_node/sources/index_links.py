@@ -132,14 +132,16 @@ class PageLinks:
     """The links on the page `url`, which lists the folder at the place `folder`.
 
     `top`: the place of the group's folder; None if that is on another server. `origin`: see `origin_of`.
+    `is_generated`: the web server has made the page, so `index.php` is a file, and not the script behind the page.
     """
 
-    def __init__(self, url: str, origin: str, folder: list[str], top: list[str] | None) -> None:
+    def __init__(self, url: str, origin: str, folder: list[str], top: list[str] | None, *, is_generated: bool) -> None:
         self._page = self._base = split(url)
         self._server = self._base_server = name_of_server(url)
         self._origin = origin
         self._folder = folder
         self._top = top
+        self._is_generated = is_generated
 
     def set_base(self, href: str) -> None:
         """Apply `<base href>`."""
@@ -175,6 +177,7 @@ class PageLinks:
         if _ACTION.search(link.query):
             return None
         is_page = link.path.rstrip("/") == self._page.path.rstrip("/")
+        is_page |= link.path.endswith("/index.php") and not self._is_generated
         place = place_of(link.path, link.query, is_page=is_page)
         located = self._locate(place.names) if server == self._server else None
         if located is None:

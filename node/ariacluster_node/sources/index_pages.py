@@ -182,7 +182,7 @@ class _Site:
             raise ListingFailed("listing.hidden")
         origin = origin_of(self._walk, page.url)
         top = self._top if name_of_server(page.url) == name_of_server(self._first.url) else None
-        links = PageLinks(page.url, origin, place, top)
+        links = PageLinks(page.url, origin, place, top, is_generated=is_index(page))
         if page.next_link:
             further.add_next(folder, links, page.next_link)
         if _is_empty(page.body):
@@ -290,8 +290,12 @@ class _Site:
             return False
         if child.is_unsure:
             return True
+        if _is_static(head) or head.is_redirected:
+            return False
+        # A page whose address has no slash must repeat its own name in the links to its files.
+        name = split(child.url).path.rpartition("/")[2].encode()
         with closing(await fetch_index(self._walk, child.url)) as page:
-            return is_index(page) and place_of_page(page.url) == place_of_page(child.url)
+            return name + b"/" in page.body or (is_index(page) and b"/%b<" % name in page.body)
 
     async def _add_sizes(self) -> None:
         """Ask for the sizes that the pages lack, unless the server minds."""

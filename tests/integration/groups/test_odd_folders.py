@@ -1,7 +1,6 @@
 """Folders on sites of many kinds, compared with wget, and folders of which a part can't be read."""
 
 import asyncio
-import json
 import re
 import shlex
 import time
@@ -72,8 +71,7 @@ async def test_printed_command_completes_the_folder_and_a_later_sync_heals_it(cl
         assert added.code == 1 and "Skipped sub: " in added.err and "Skipped it's [odd]: " in added.err, added
         assert list(files_in(node.downloads / "gaps")) == ["a.bin"]
 
-        shown = json.loads((await ariacluster("task", "show", "gaps", "--json", url=node.address)).out)
-        command = re.findall("`ariacluster (.*?)`", shown["error_message"])[-1]
+        command = re.findall("`ariacluster (.*?)`", added.out + added.err)[-1]
         accepted = await ariacluster(*shlex.split(command), "--watch", url=node.address)
         assert accepted.code == 0, accepted
 
@@ -160,6 +158,7 @@ async def test_listing_slows_down_for_a_rate_limit(cluster: Cluster, status: int
         return page("a.bin") if path_of(request) else page(*(f"{number}/" for number in range(30)))
 
     async with scripted(serve) as server:
-        _, added = await cluster.nodes[0].post("/groups", {"url": f"{server.url}/pub/", "name": f"limit-{status}"})
-        [group] = await cluster.finished([added["task"]["id"]], timeout=100)
-    assert (group["status"], group["group"]["file_count"]) == ("completed", 30)
+        node, name = cluster.nodes[0], f"limit-{status}"
+        added = await ariacluster("add", "-r", f"{server.url}/pub/", "--out", name, "--watch", url=node.address)
+    assert added.code == 0, added
+    assert len(files_in(node.downloads / name)) == 30

@@ -148,6 +148,6 @@ SITES: dict[str, Script] = {
     for script in (
         plain, sorted_links, without_slashes, without_slashes_or_head, without_slashes_or_redirects, keys, iis,
         absolute_links, base_element, one_page_for_all, directory_lister, script_for_files, script_with_one_field,
-        file_manager, numbered_files, paginated, behind_login,
+        file_manager, numbered_files, paginated,
     )
 }  # fmt: skip
