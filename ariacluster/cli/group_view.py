@@ -1,6 +1,5 @@
 """The files of a folder before it is added, and its changes since, and the state of each file."""
 
-import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -10,6 +9,7 @@ from rich.text import Text
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
+from ariacluster.domain.path_patterns import exclude_options
 from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
 from ariacluster.protocol.resources import SkippedResource, TaskFileResource
 from ariacluster.units import format_count, format_size, plural
@@ -85,7 +85,7 @@ def note_odd_entries(output: Output, changes: Changes) -> None:
     for line in skipped_lines(changes.skipped):
         output.say(f"Skipped {line}")
     if count := changes.skipped.blocking_count:
-        options = " ".join(f"--exclude {shlex.quote(pattern)}" for pattern in changes.skipped.accept_with)
+        options = exclude_options(changes.skipped.accept_with)
         output.say(
             f"Warning: files may be missing at {plural(count, 'place')}, so the folder won't count as completed. "
             f"To accept that, add: {options}"

@@ -1,8 +1,8 @@
 """The listing of a group: its files, numbered from 1 and stored in pages."""
 
-import msgspec
+from itertools import accumulate
 
-from ariacluster.domain.skipped import Skipped
+import msgspec
 
 PAGE_ENTRIES = 10_000
 """Entries in each page but the last. A page is the most that a node holds of a listing at a time."""
@@ -11,6 +11,9 @@ MAX_PAGES = 200
 """Their digests must fit into the task."""
 
 MAX_ENTRIES = MAX_PAGES * PAGE_ENTRIES
+
+REST = "..."
+"""In patterns, `PATH/...` stands for whatever a listing couldn't read at this path."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -38,6 +41,36 @@ class Entry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     """In a named list: those of the request that has added the link. Later links may lead anywhere, and must not get them."""
     options: dict[str, str] = {}
     """Like `headers`."""
+
+
+class SkippedEntry(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A file or folder that is missing from a listing, or a folder of which a part is."""
+
+    path: str
+    """Relative to the group's folder; empty for that folder itself."""
+    reason: str
+    """A message."""
+    is_blocking: bool = False
+    """Files may be missing because of it, and the user has not accepted that."""
+
+    @property
+    def rest(self) -> str:
+        """The path that an `exclude` pattern must match to accept the entry."""
+        return f"{self.path}/{REST}" if self.path else REST
+
+
+class Skipped(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The skipped entries of one listing. Its group doesn't complete while one of them is blocking."""
+
+    count: int = 0
+    blocking_count: int = 0
+    first: tuple[SkippedEntry, ...] = ()
+    """Some of them, beginning with the blocking ones."""
+
+    def within(self, max_bytes: int) -> "Skipped":
+        """Return the same totals with only as many entries as fit."""
+        totals = accumulate(len(msgspec.json.encode(entry)) for entry in self.first)
+        return msgspec.structs.replace(self, first=self.first[: sum(total <= max_bytes for total in totals)])
 
 
 class StoredListing(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

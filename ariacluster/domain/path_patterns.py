@@ -15,7 +15,7 @@ from operator import xor
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.skipped import REST, Skipped, SkippedEntry
+from ariacluster.domain.listing import REST, Skipped, SkippedEntry
 from ariacluster.domain.task import GroupSpec, Selection
 
 MAX_CHARS = 16_000
@@ -134,8 +134,14 @@ def accepting(skipped: Skipped) -> list[str]:
     """Return the `exclude` patterns that accept all blocking entries: one for each, unless they are too many."""
     blocking = [entry for entry in skipped.first if entry.is_blocking]
     patterns = list(dict.fromkeys(escape(entry.rest) for entry in blocking))
-    is_too_long = len(" --exclude ".join(patterns)) > MAX_ACCEPTING_CHARS
+    is_too_long = len(exclude_options(patterns)) > MAX_ACCEPTING_CHARS
     return [REST, f"*/{REST}"] if is_too_long or len(blocking) < skipped.blocking_count else patterns
+
+
+def exclude_options(patterns: Iterable[str]) -> str:
+    """Return the patterns as options for a shell. Each has quotes, or the period of a sentence would look like a part of it."""
+    quoted = (pattern.replace("'", "'\\''") for pattern in patterns)
+    return " ".join(f"--exclude '{pattern}'" for pattern in quoted)
 
 
 def extended(group: GroupSpec, added: Selection) -> GroupSpec:

@@ -12,7 +12,7 @@ import msgspec
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
-from ariacluster.domain.skipped import Skipped
+from ariacluster.domain.listing import Skipped
 from ariacluster.domain.task import Copies
 from ariacluster.messages import Values, message, text_fields
 from ariacluster.protocol.problems import Problem

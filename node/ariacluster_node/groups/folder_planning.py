@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput, ListingFailed
-from ariacluster.domain.listing import Entry
-from ariacluster.domain.skipped import SkippedEntry
+from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import shorten

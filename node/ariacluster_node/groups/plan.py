@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_url, secret_fields
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
-from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, StoredListing
-from ariacluster.domain.skipped import Skipped, SkippedEntry
+from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, Skipped, SkippedEntry, StoredListing
 from ariacluster.domain.task import GroupSpec, Task, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch

@@ -7,8 +7,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.listing import Entry
-from ariacluster.domain.skipped import SkippedEntry
+from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster_node.sources.pages import LimitReached
 
 ROWS_PER_QUERY = 500

@@ -88,6 +88,8 @@ async def list_ftp(walk: Walk) -> Listing:
             await client.log_in()
             return client
 
+        client = await log_in()
+
         async def read(folder: Folder) -> None:
             nonlocal client
             try:
@@ -98,7 +100,6 @@ async def list_ftp(walk: Walk) -> Listing:
             except LIBRARY_ERRORS as error:
                 raise translate(error, name_of_server(walk.link), route.proxy) from None
 
-        client = await log_in()
         if not target.path.endswith("/") and await client.is_file(walk.link):
             raise NotAFolder("listing.no_folder")
         await add_tree(walk, folder_link(walk), read, workers=1)

@@ -7,8 +7,7 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_names import numbered
-from ariacluster.domain.listing import MAX_ENTRIES, Entry
-from ariacluster.domain.skipped import SkippedEntry
+from ariacluster.domain.listing import MAX_ENTRIES, Entry, SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, shorten

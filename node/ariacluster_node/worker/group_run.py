@@ -5,7 +5,6 @@ otherwise from its server.
 """
 
 import asyncio
-import shlex
 from dataclasses import dataclass
 
 import structlog
@@ -166,7 +165,7 @@ class GroupRun:
             ),
             error=blocking[0].reason if blocking else "",
             id=self._group.id,
-            options=" ".join(f"--exclude {shlex.quote(pattern)}" for pattern in path_patterns.accepting(skipped)),
+            options=path_patterns.exclude_options(path_patterns.accepting(skipped)),
         )
         return GatewayError(retry.UNKNOWN_ERROR, reason, kind=FailureKind.LINK)
 

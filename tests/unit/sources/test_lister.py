@@ -10,8 +10,7 @@ import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
-from ariacluster.domain.listing import Entry
-from ariacluster.domain.skipped import SkippedEntry
+from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver

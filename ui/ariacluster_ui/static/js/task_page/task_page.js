@@ -31,7 +31,18 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { CopiesCard, FileRow, FirstFileChoice, GroupChanges, GroupFiles, Icon, Menu, NodeChip, NodeShares, TorrentCard },
+  components: {
+    CopiesCard,
+    FileRow,
+    FirstFileChoice,
+    GroupChanges,
+    GroupFiles,
+    Icon,
+    Menu,
+    NodeChip,
+    NodeShares,
+    TorrentCard,
+  },
   props: { icons: Object },
   emits: ["action", "choose", "files", "find", "ready", "start"],
   data: () => ({
