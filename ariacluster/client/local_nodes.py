@@ -38,7 +38,7 @@ class RunningNode(msgspec.Struct, frozen=True, kw_only=True):
 @contextlib.contextmanager
 def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
     """Let other programs find the node. Without a writable folder, they need its address."""
-    file = _own_folder() / f"{node.pid}.json"
+    file = runtime_folder() / f"{node.pid}.json"
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         file.with_suffix(".token").unlink(missing_ok=True)  # an existing file might be readable by others
@@ -138,7 +138,7 @@ def _running() -> dict[Path, RunningNode]:
     found: dict[Path, RunningNode] = {}
     # A cron job lacks the variable, but needs the owner token of a node that was started in a login session.
     session_folder = Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.getuid()}", "ariacluster")
-    for folder in {_own_folder(), session_folder, SERVICE_FOLDER}:
+    for folder in {runtime_folder(), session_folder, SERVICE_FOLDER}:
         with contextlib.suppress(OSError):
             if folder != SERVICE_FOLDER and folder.stat().st_uid != os.getuid():
                 continue  # in /tmp, somebody else may have created it
@@ -151,7 +151,7 @@ def _running() -> dict[Path, RunningNode]:
     return found
 
 
-def _own_folder() -> Path:
+def runtime_folder() -> Path:
     environ = os.environ
     if folder := environ.get("RUNTIME_DIRECTORY"):  # set by systemd
         return Path(folder.partition(":")[0])

@@ -433,6 +433,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
     outdated_attempt: int = 0
     """The attempts up to this one began before the group's latest sync, so they can't complete it."""
+    needed_space: tuple[tuple[str, int], ...] = ()
+    """The nodes that have given it back for lack of room, each with the bytes that it needs there."""
     created_at: int
     updated_at: int
 
@@ -505,7 +507,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return tuple(FileEntry(paths.get(number, file.path), file.length) for number, file in enumerate(files, 1))
 
 
-NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": ()}
+NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": (), "needed_space": ()}
 """Fields of a task whose partial data is of no use any more."""
 
 _PLAIN = re.compile(r"(?:https?|s?ftp)://[A-Za-z0-9.-]+/(?:[A-Za-z0-9_~.,+/-]*/)?([A-Za-z0-9_~.,+-]+)")

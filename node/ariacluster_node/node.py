@@ -41,6 +41,7 @@ from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.download_folder import FOLDER_FULL
+from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
 from ariacluster_node.system.attached_networks import attached_networks, in_container
@@ -138,6 +139,7 @@ class Node:
         settings = self._settings
         self._storage = LocalDownloadStorage(settings.download_folder, self._node_id, settings.data_folder, self._name)
         self._cleanup.callback(self._storage.close)
+        self._storage.files.account.ledger = SharedLedger(local_nodes.runtime_folder() / "reserved")
         if settings.witness:
             return
         # A node whose disk is full or not mounted starts anyway: it reports the problem and works once that is over.

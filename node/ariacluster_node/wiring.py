@@ -93,6 +93,7 @@ from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.group_downloads import GroupDownloads
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
@@ -208,13 +209,21 @@ class Wiring:
         replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
         local_servers, now = self.localhost_links.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
+        space = DownloadSpace(replica, adapters.stored_files)
         context = WorkerContext(
             replica=replica,
             downloader=self.group_downloads,
             storage=storage,
             aria2=Aria2State(
-                self.group_downloads, now, self.credentials, self.documents, local_servers, self.bandwidth
+                self.group_downloads,
+                now,
+                self.credentials,
+                self.documents,
+                local_servers,
+                self.bandwidth,
+                space.reserve,
             ),
+            space=space,
             staging=StagingIndex(storage, now),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
             checks=BackgroundChecks(origin_probe, storage, local_servers),
@@ -305,10 +314,17 @@ class Wiring:
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
         self.copy_scheduler = CopyScheduler(replica, self.node_status, clock)
         self.bandwidth = Bandwidth()
-        self.copy_keeper = CopyKeeper(
-            replica, adapters.stored_files, adapters.peer_client, self.bandwidth, clock, settings.node_timeout
-        )
         self.listings = Listings(self.documents)
+        adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
+        self.copy_keeper = CopyKeeper(
+            replica,
+            adapters.stored_files,
+            adapters.peer_client,
+            self.bandwidth,
+            clock,
+            settings.node_timeout,
+            self.listings.page,
+        )
         self.group_downloads = GroupDownloads(
             adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
         )

@@ -204,7 +204,13 @@ class Aria2Downloader:
         uplinks = DownloadUplinks(self._balancer, job.group_id or job.gid, self._notify)
         uplinks.has_connection_limit = job.connections > 0
         gateway = GatewayDownload(
-            session, job.folder, self._notify, throttles, counts_tries=job.counts_tries, uplinks=uplinks
+            session,
+            job.folder,
+            self._notify,
+            throttles,
+            counts_tries=job.counts_tries,
+            uplinks=uplinks,
+            reserve=job.reserve,
         )
         running: _Running = _Running(job, gateway, speed_option(job, "max-download-limit"))
         self._running[job.gid] = running

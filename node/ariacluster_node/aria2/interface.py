@@ -6,10 +6,11 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task, TaskSpec
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
+from ariacluster_node.gateway.interface import Reserve
 from ariacluster_node.storage.interface import StagedFile
 
 
@@ -42,6 +43,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     error_code: int = 0
     error_message: str = ""
     error_kind: FailureKind | None = None
+    refusal: Unavailable | None = None
+    """For a group: the `NoRoom` that has ended its attempt."""
     seeding: bool = False
     uploaded: int = 0
     seeders: int = 0
@@ -105,6 +108,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """Makes it the job for a whole group, which `GroupDownloads` runs instead of aria2."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
+    reserve: Reserve | None = None
+    """Is awaited before aria2 gets the bytes of an HTTP response."""
 
 
 class Aria2Limits(msgspec.Struct, frozen=True, kw_only=True):

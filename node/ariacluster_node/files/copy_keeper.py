@@ -21,6 +21,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.state.commands import SetFolder
 from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
@@ -107,8 +108,9 @@ class CopyKeeper:
         bandwidth: Bandwidth,
         clock: Clock,
         node_timeout: float,
+        read_page: ReadPage,
     ) -> None:
-        self.work = CopyWork(replica, files, peers, bandwidth)
+        self.work = CopyWork(replica, files, peers, bandwidth, read_page)
         self.undeleted: dict[str, str] = {}
         self._replica = replica
         self._files = files

@@ -15,10 +15,11 @@ from ariacluster_node.files.copy_scheduler import free_space
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import WantCopy
+from ariacluster_node.state.commands import CancelCopy, WantCopy
 from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
+    NO_ROOM,
     folders_of,
     senders_of,
     size_of,
@@ -115,6 +116,8 @@ class CopyResources:
                 for command in copy_placement.plan(task, self._folders, self._free):
                     if isinstance(command, WantCopy):
                         jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
+                    elif isinstance(command, CancelCopy):
+                        jobs.pop(command.folder, None)
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
         transfers = [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
         if task.listing and task.result is None:
@@ -142,7 +145,7 @@ class CopyResources:
             completed_bytes=min(running.completed, running.total) if running else 0,
             total_bytes=running.total if running else size_of(task),
             speed=running.speed if running else 0,
-            reachable=not obstacle,
+            reachable=not obstacle and not reason.startswith(NO_ROOM),
             **text_fields("reason", reason),
         )
 

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -23,7 +23,8 @@ from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.group_copy import GroupCopy, HasOriginal
-from ariacluster_node.files.group_transfer import TransferContext, head_of
+from ariacluster_node.files.group_space import ReadPage
+from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files, head_of
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
 from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
@@ -39,6 +40,7 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
 from ariacluster_node.storage.stored_files import Depth, Findings, Proof, StoredFiles
@@ -69,14 +71,16 @@ class _Fetched(NamedTuple):
 class CopyWork:
     """Its caller runs one piece of work per task at a time, except for `check` and `prove`. All raise `AriaClusterError`."""
 
-    def __init__(self, replica: Replica, files: StoredFiles, peers: PeerClient, bandwidth: Bandwidth) -> None:
+    def __init__(
+        self, replica: Replica, files: StoredFiles, peers: PeerClient, bandwidth: Bandwidth, read_page: ReadPage
+    ) -> None:
         self.transfers: dict[str, Transfer] = {}
         self._replica = replica
         self._files = files
         self._peers = peers
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self.context = TransferContext(replica, files, peers, bandwidth, self._slots)
+        self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
         self._offered: set[tuple[str, str, int]] = set()
@@ -203,7 +207,8 @@ class CopyWork:
         if not self._locate(task.id)[1]:
             return
         incoming = await self._files.incoming_folder(task.id, manifest.dir if manifest else task.spec.dir)
-        fetched = await self._fetch(task.id, incoming, numbers)
+        with closing(Reservation(self._files.account, [incoming], is_copy=True)) as reservation:
+            fetched = await self._fetch(task.id, incoming, numbers, reservation)
         if manifest is None:
             await self._clear_other_attempts(self._current(task.id))
         # This node may have been cut off, and the task removed or its job given to another node of this folder.
@@ -278,7 +283,7 @@ class CopyWork:
         try:
             yield self._group_copies[group.id]
         finally:
-            del self._group_copies[group.id]
+            self._group_copies.pop(group.id).transfer.space.close()
 
     async def adopt(self, task: Task) -> None:
         """Make the files of one of `Task.kept_manifests` this folder's copy, if they have the bytes of the task's result."""
@@ -304,8 +309,10 @@ class CopyWork:
                 raise away
             self._differing.add(pair)
 
-    async def _fetch(self, task_id: str, incoming: Path, numbers: set[int] | None) -> _Fetched:
-        into = IncomingFiles(incoming, self._replica.state.settings.min_free)
+    async def _fetch(
+        self, task_id: str, incoming: Path, numbers: set[int] | None, reservation: Reservation
+    ) -> _Fetched:
+        into = IncomingFiles(incoming, reservation)
         known = self._unpublished.pop(task_id, None)
         if known and (known.incoming, known.numbers) == (incoming, numbers):
             files = {n: file for n, file in enumerate(known.listing.files, 1) if numbers is None or n in numbers}
@@ -383,6 +390,11 @@ class CopyWork:
             ):  # the deletion is off, so the copy counts again
                 await self.check(task, error="")
             return
+        if (
+            task.listing and copy.state is CopyState.PARTIAL
+        ):  # It has missed a sync, and no keeper proves a dropped file.
+            for index in range(len(task.listing.pages)):
+                await delete_dropped_files(self._files, task, await self.context.read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
         for numbers in await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]:
             own = await self._contents(task.result.manifest, numbers)

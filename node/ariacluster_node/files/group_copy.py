@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.listing import PAGE_ENTRIES
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
@@ -34,6 +34,7 @@ class GroupCopy:
         self._files = context.files
         self._group = group
         self._upstream = upstream
+        self._context = context
         self._present_bytes = 0
         copy = group.copy_in(context.files.folder)
         self._has_arrived_before = copy is not None and bool(copy.arrived_at)
@@ -42,13 +43,24 @@ class GroupCopy:
         completed = min(self._group.size, self._present_bytes + self.transfer.completed)
         return Progress(attempt=0, completed=completed, total=self._group.size, speed=self.transfer.speed, active=True)
 
+    async def _read_page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
+        """A copy can do without the listing. It then needs room for the files that it has, too."""
+        try:
+            return await self._context.read_page(listing, index)
+        except Unavailable:
+            return {}
+
     async def follow(self) -> None:
         """Fetch the files that the latest attempt publishes, until it has ended. `match_result` has the last word on each."""
         cursor, attempt = 0, self._group.attempt
+        has_space = False
         while (group := self._replica.state.tasks.get(self._group.id)) and group.attempt == attempt:
             downloader = [member for member in self._senders(group) if member.id == group.node]
             if attempt <= group.outdated_attempt or not downloader:
                 return
+            if not has_space:
+                await self.transfer.space.reserve(self._read_page)
+                has_space = True
             senders = Senders(group.id, downloader, self._upstream)
             changed = await self.transfer.rows(senders, RowsRequest(task=group.id, after=cursor, count=MAX_BATCH_FILES))
             cursor = changed.cursor
@@ -89,6 +101,7 @@ class GroupCopy:
         assert result is not None
         if not (members := self._senders(group)):
             return False
+        await self.transfer.space.reserve(self._read_page)
         senders = Senders(group.id, members, self._upstream)
         first_error: AriaClusterError | None = None
         extra: list[int] = []

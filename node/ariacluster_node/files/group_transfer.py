@@ -11,11 +11,13 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotReady, Unavailable
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import SOURCE_ERROR
+from ariacluster_node.files.group_space import GroupSpace, ReadPage
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import short_hash
@@ -35,7 +37,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.parts import digest_of_small
-from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import SpeedMeter
 
@@ -72,6 +74,7 @@ class TransferContext:
     peers: PeerClient
     bandwidth: Bandwidth
     slots: asyncio.Semaphore
+    read_page: ReadPage
 
 
 class _FileSource(PeerSource):
@@ -110,6 +113,17 @@ def head_of(group: Task, folder: str) -> Manifest:
     return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)
 
 
+async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping[int, Entry]) -> None:
+    """Delete the files of dropped entries if they were only passing through this folder. A keeper's stay, as the user's."""
+    copy = group.copy_in(files.folder)
+    dropped = {number: f"{group.spec.out}/{entry.path}" for number, entry in entries.items() if entry.is_dropped}
+    if not dropped or copy is None or not copy.surplus or copy.delivered:
+        return
+    rows = (await files.check(group.id, Depth.SURE, numbers=dropped.keys())).files
+    if numbers := [number for number, row in rows.items() if row.name == dropped[number]]:
+        await files.delete(group.id, page=numbers)
+
+
 class GroupTransfer:
     """Brings files of `group` into this node's folder. An error of the senders is a `SOURCE_ERROR`.
 
@@ -119,6 +133,8 @@ class GroupTransfer:
     def __init__(
         self, context: TransferContext, group: Task, check_wanted: Callable[[], Awaitable[None]] | None = None
     ) -> None:
+        is_copy = group.assigned_to != context.replica.node_id
+        self.space = GroupSpace(context.files, group, is_copy=is_copy)
         self.head = head_of(group, context.files.folder)
         self.published_files = self.published_bytes = 0
         self.begun: dict[int, _Begun] = {}
@@ -188,9 +204,7 @@ class GroupTransfer:
         """Return those of the files that have arrived intact."""
         context = self._context
         request = BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
-        incoming = await context.files.incoming_folder(self.head.task, self._group.spec.path)
-        needed = sum(offer.row.size for offer in offers.values())
-        await IncomingFiles(incoming, context.replica.state.settings.min_free).check_room(needed)
+        await self.space.check_write(sum(offer.row.size for offer in offers.values()))
         sent = await _ask(senders.members, lambda address: context.peers.fetch_batch(address, request))
         self._batches.count(sum(map(len, sent.values())))
 
@@ -233,6 +247,8 @@ class GroupTransfer:
 
     async def prefetch(self, senders: Senders, running: Mapping[int, ListedFile]) -> None:
         """Fetch what the sender has of files that it is still downloading. `fetch` compares these bytes with the digests."""
+        if self.space.is_tight:
+            return
         for number, file in running.items():
             # The download may have ended meanwhile. If anything else is wrong, `fetch` will say so.
             with suppress(AriaClusterError):
@@ -247,7 +263,7 @@ class GroupTransfer:
         check_lengths(listing)
         if number not in self.begun or self.begun[number].incoming != incoming:
             source = _FileSource(context.peers, senders)
-            into = IncomingFiles(incoming, context.replica.state.settings.min_free)
+            into = IncomingFiles(incoming, self.space.reservation)
             transfer = Transfer(source, into, throttles=[context.bandwidth.throttle], slots=context.slots)
             self.begun[number] = _Begun(transfer, source, incoming)
         self.begun[number].source.known = replace(listing, first=number)
@@ -265,6 +281,8 @@ class GroupTransfer:
         published = files.keys() - errors.keys()
         self.published_files += len(published)
         self.published_bytes += sum(files[number].row.size for number in published)
+        for number in published:
+            self.space.note_published(files[number].row.size)
         on_published(published)
         return errors
 

@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
+from ariacluster_node.gateway.interface import Reserve
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
@@ -36,6 +38,9 @@ _ADDRESS = re.compile(rf"http://\w+{re.escape(DOMAIN)}{PATH.pattern}")
 
 _PASSED_HEADERS = ("Last-Modified", "Digest")
 """aria2 needs them for `remote-time`, and to verify the file."""
+
+MIN_RESERVED_STEP, MAX_RESERVED_STEP = 256 << 10, 16 << 20
+"""A file of unknown size reserves its disk space in steps, which grow with it."""
 
 _ZEROS = bytes(64 * 1024)
 
@@ -81,6 +86,7 @@ class GatewayDownload:
         *,
         counts_tries: bool = False,
         uplinks: DownloadUplinks | None = None,
+        reserve: Reserve | None = None,
     ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
@@ -100,6 +106,11 @@ class GatewayDownload:
         self._last_error: GatewayError | None = None
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
+        self._reserve = reserve
+        self._reserved: dict[RemoteFile, int] = {}
+        """The bytes of disk space that each file has."""
+        self._reserved_total = 0
+        self._no_room: GatewayError | None = None
         self._allows_retries = not counts_tries
         self._testing_ranges: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """By link."""
@@ -175,12 +186,22 @@ class GatewayDownload:
         if mirror.error and not self._allows_retries:
             raise mirror.error.with_traceback(None)
         body, extent, headers = await self._open(file, mirror, wanted)
+        try:
+            await self._make_room(file, extent.size or 0, is_announced=True)
+        except BaseException:
+            body.close()
+            raise
 
         async def blocks() -> AsyncIterator[bytes]:
+            end = extent.start
             try:
                 with self.steering.stream(file.name, wanted.start) as stream:
                     async for block in self._within_limits(body):
                         self._allows_retries = True
+                        end += len(block)
+                        if end > self._reserved.get(file, 0):
+                            step = min(max(MIN_RESERVED_STEP, end // 16), MAX_RESERVED_STEP)
+                            await self._make_room(file, end + step, is_announced=False)
                         yield block
                         await self.steering.pace(stream, len(block))
             except GatewayError as error:
@@ -192,6 +213,20 @@ class GatewayDownload:
         # After a response without a length, aria2 ignores all lengths, and would take a broken connection for the end.
         file.is_chunked |= reply.length is None
         return reply._replace(length=None) if file.is_chunked else reply
+
+    async def _make_room(self, file: RemoteFile, size: int, *, is_announced: bool) -> None:
+        """Have the disk space for this much of the file reserved, or end the download with a `GatewayError`."""
+        if (growth := size - self._reserved.get(file, 0)) > 0:
+            self._reserved[file] = size
+            self._reserved_total += growth
+            try:
+                if self._reserve:
+                    await self._reserve(self._reserved_total, is_announced)
+            except Unavailable as error:
+                self._no_room = GatewayError(retry.DISK_FULL, error.message)
+                self._on_change()
+        if self._no_room:
+            raise self._no_room.with_traceback(None)
 
     async def _open(self, file: RemoteFile, mirror: Mirror, wanted: ByteRange) -> tuple[Body, Extent, dict[str, str]]:
         """Return the body for aria2, which part of the file it is, and its headers. Raises `GatewayError`."""
@@ -266,8 +301,8 @@ class GatewayDownload:
 
     @property
     def change(self) -> GatewayError | None:
-        """The error that ends the download, whatever aria2 does: a server has replaced a file."""
-        return next((file.change for file in self.files if file.change), None)
+        """The error that ends the download, whatever aria2 does: a server has replaced a file, or it doesn't fit."""
+        return next((file.change for file in self.files if file.change), self._no_room)
 
     @property
     def error(self) -> GatewayError | None:

@@ -13,7 +13,7 @@ from ariacluster.domain.listing import Entry, numbers_of_page
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.state.file_locations import NO_ROOM, folders_of, keeping_folders
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import FileRow
 from ariacluster_node.system.concurrency import in_turns
@@ -94,7 +94,8 @@ def _may_have_files(group: Task, copy: Copy) -> bool:
 
 def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
     """Return whether the copy is that of a keeper that has had all files, or has stopped fetching them."""
-    return copy.folder in keepers and (group.state in INACTIVE or copy.state is not CopyState.PARTIAL)
+    has_stopped = group.state in INACTIVE or copy.error.startswith(NO_ROOM)
+    return copy.folder in keepers and (has_stopped or copy.state is not CopyState.PARTIAL)
 
 
 def _known_file(

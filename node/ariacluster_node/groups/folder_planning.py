@@ -131,7 +131,7 @@ class FolderPlanner:
         if is_changed and (file.may_exist or is_pinned):
             if not self._is_requested(old.path):
                 return old
-            plan.changed.add(listed)
+            plan.count_changed(listed, file.size)
             plan.has_gaps |= file.needs_retry
             return replace(_without_login(listed), changed_at=plan.draft.listed_at) if plan.replaces else old
         if is_changed or file.needs_retry:

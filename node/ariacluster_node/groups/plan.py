@@ -191,6 +191,10 @@ class Plan:
     unchanged_count: int = 0
     unverified_count: int = 0
     mixed_count: int = 0
+    replaced_bytes: int = 0
+    """The space that the `changed` files take over from their old versions."""
+    largest_replaced: int = 0
+    """The largest part of that. While a file is replaced, both its versions are on the disk."""
 
     def __post_init__(self) -> None:
         if self.replaces:
@@ -211,6 +215,12 @@ class Plan:
         return [self.new, self.retried, self.changed] if self.replaces else [self.new, self.retried]
 
     @property
+    def added_bytes(self) -> int:
+        """The disk space that a keeper with the whole folder needs for the `downloads`."""
+        freed = self.replaced_bytes - self.largest_replaced if self.replaces else 0
+        return sum(files.total_bytes for files in self.downloads) - freed
+
+    @property
     def changes_files(self) -> bool:
         if self.draft.skipped.for_log() != self.draft.old.skipped:  # They decide whether the group completes.
             return True
@@ -220,6 +230,12 @@ class Plan:
         self.selected.add(entry)
         if self.tree:
             self.tree.add(entry)
+
+    def count_changed(self, entry: Entry, old_size: int | None) -> None:
+        self.changed.add(entry)
+        overlap = min(entry.size or 0, old_size or 0)
+        self.replaced_bytes += overlap
+        self.largest_replaced = max(self.largest_replaced, overlap)
 
     def count_new(self, entry: Entry) -> None:
         self.new.add(entry)

@@ -336,12 +336,12 @@ class Groups:
     def _space(self, plan: Plan) -> tuple[int | None, str]:
         """Return the free bytes of the keeper that will be the fullest, and a message if its files need more."""
         nodes = decisions.candidates(self.replica.state, self.node_status.views())
-        old_keepers, added_bytes = self._old_keepers(plan), sum(files.total_bytes for files in plan.downloads)
+        old_keepers = self._old_keepers(plan)
         needs = []
         for node in holders_of(self._keepers(plan), plan.spec.copies, nodes):
             if node.view.report and node.view.report.disk_free == UNKNOWN_FREE:
                 continue
-            size = added_bytes if node.view.member.folder in old_keepers else plan.draft.files.total_bytes
+            size = plan.added_bytes if node.view.member.folder in old_keepers else plan.draft.files.total_bytes
             needs.append((max(0, node.free), size, node.view.member.name))
         if not needs:
             return None, ""

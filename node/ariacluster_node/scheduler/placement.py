@@ -129,7 +129,10 @@ class Candidate(NamedTuple):
 
     def has_space(self, requirements: Requirements) -> bool:
         """Return whether its disk has room for the whole file. Partial data that it already has is not deducted; the
-        node with that data always qualifies, and if its disk fills up, the task moves."""
+        node with that data qualifies until it has found out itself how much it needs."""
+        for node, needed in requirements.needed_space:
+            if node == self.id:
+                return needed <= self.free
         is_home = requirements.home == self.id or self.view.member.folder in requirements.keepers
         return is_home or requirements.room <= max(0, self.free)
 
@@ -165,7 +168,7 @@ def candidate(
     """Build a `Candidate`. `unwritten`: bytes that its tasks of known size will still write to its disk.
     `unsized`: number of tasks of unknown size. `fastest`: peak speed of the fastest node (bytes/s)."""
     report = view.report
-    free = report.disk_free - unwritten - settings.min_free if report else 0
+    free = report.disk_free - report.disk_reserved - unwritten - settings.min_free if report else 0
     speed = UNKNOWN_SPEED_SHARE
     if report and report.peak_speed and fastest:
         speed = max(MIN_SPEED_SHARE, report.peak_speed / fastest)
@@ -369,7 +372,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         available = [
             message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
-        return message("waiting.disk", size=format_size(task.size), nodes=available)
+        size = min(dict(task.needed_space).get(c.id, task.size) for c in usable)
+        return message("waiting.disk", size=format_size(size), nodes=available)
     suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
     with_room = [c for c in suitable if c.accepts(task)]
     if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):

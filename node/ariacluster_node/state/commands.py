@@ -222,6 +222,8 @@ class Withdraw(msgspec.Struct, frozen=True, tag="withdraw"):
     message: str
     delay_ms: int = 0
     discard: bool = False
+    needed_space: int = 0
+    """The node has no room for so many bytes, and gets the task again only when it has."""
 
 
 class UseSpare(msgspec.Struct, frozen=True, tag="use_spare"):

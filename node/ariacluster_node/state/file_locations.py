@@ -16,6 +16,9 @@ HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
 INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
 """States of copies that have never had all files of the task's result."""
 
+NO_ROOM = "storage.no_room"
+"""The error of a copy that doesn't fit on its disk."""
+
 
 class Folder(NamedTuple):
     """The nodes that have one download folder, those that can work in it first."""
@@ -151,9 +154,18 @@ def is_delivered(task: Task, folders: Folders) -> bool:
     The targets of a group are its keepers."""
     if task.listing:
         stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
-        return not stored.isdisjoint(keeping_folders(task, folders)) and not is_awaited(task, folders)
+        awaited = (copy for copy in task.copies if is_awaited_in(copy, folders))
+        is_due = any(not _may_catch_up_later(task, copy, folders) for copy in awaited)
+        return not stored.isdisjoint(keeping_folders(task, folders)) and not is_due
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
     return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
+
+
+def _may_catch_up_later(group: Task, copy: Copy, folders: Folders) -> bool:
+    """Return whether a keeper has no room for the group, and is like one that sleeps. A folder for which a user has just
+    asked is not: the group stays `delivering` until that has the files."""
+    is_requested = copy.job is not CopyJob.RULE and not copy.arrived_at
+    return copy.error.startswith(NO_ROOM) and not is_requested and copy.folder not in target_folders(group, folders)
 
 
 def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:

@@ -84,6 +84,7 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
         copies=tuple(copies),
         result=None,
         checkpoint=None,
+        needed_space=(),
         size=max(0, group.listing.total_bytes) if group.listing else 0,
         delivery_due=True,
         outdated_attempt=group.attempt,

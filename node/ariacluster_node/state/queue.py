@@ -81,6 +81,8 @@ class Requirements(NamedTuple):
     counts_tries: bool = False
     keepers: tuple[str, ...] = ()
     """The folders that keep a group. They need no room, because they may have most of its files already."""
+    needed_space: tuple[tuple[str, int], ...] = ()
+    """See `Task`. For these nodes, it replaces `room`."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -88,7 +90,7 @@ NO_REQUIREMENTS = Requirements((), None)
 
 
 def requirements_of(task: Task) -> Requirements:
-    if not (task.size or task.spec.tags or task.spec.node or task.spec.from_rpc):
+    if not (task.size or task.needed_space or task.spec.tags or task.spec.node or task.spec.from_rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
     return Requirements(
@@ -98,6 +100,7 @@ def requirements_of(task: Task) -> Requirements:
         task.data_node if room else None,
         counts_tries(task),
         tuple(sorted(copy.folder for copy in task.copies if not copy.surplus)) if task.listing else (),
+        task.needed_space,
     )
 
 

@@ -210,7 +210,7 @@ def _handoff_done(state: ClusterState, task: Task, _command: HandoffDone, _at: i
 def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
     size = command.size if command.size > 0 else task.size
     if task.state is not TaskState.DOWNLOADING:
-        return state.transition(task, "start", at, data_node=task.node, size=size)
+        return state.transition(task, "start", at, data_node=task.node, size=size, needed_space=_needed_elsewhere(task))
     failure_commands.record_reachable(state, task, at)
     if size != task.size:
         state.put(msgspec.structs.replace(task, size=size))
@@ -260,9 +260,15 @@ def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier,
 
 def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Outcome:
     due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
-    return state.transition(
-        task, "release", at, reason=command.message, not_before=due, **(NO_DATA if command.discard else {})
-    )
+    needed_space = _needed_elsewhere(task)
+    if command.needed_space > 0 and task.node:
+        needed_space += ((task.node, command.needed_space),)
+    fields = (NO_DATA if command.discard else {}) | {"needed_space": needed_space}
+    return state.transition(task, "release", at, reason=command.message, not_before=due, **fields)
+
+
+def _needed_elsewhere(task: Task) -> tuple[tuple[str, int], ...]:
+    return tuple((node, size) for node, size in task.needed_space if node != task.node)
 
 
 def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> Outcome:

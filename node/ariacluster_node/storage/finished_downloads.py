@@ -6,7 +6,7 @@ import secrets
 import stat
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -14,6 +14,7 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
+from ariacluster_node.storage.disk_account import DiskAccount, Reservation
 from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
@@ -76,7 +77,10 @@ class FinishedDownloads:
     """Publishes the downloads of one node. Blocking, except for `copy_to_disk`. The caller holds the locks of the tasks, except
     for that and `sync`, which take long."""
 
-    def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher) -> None:
+    def __init__(
+        self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, account: DiskAccount
+    ) -> None:
+        self._account = account
         self._folder = folder
         self._manifests = manifests
         self._publisher = publisher
@@ -173,7 +177,8 @@ class FinishedDownloads:
 
         if found := await in_thread("storage.cannot_publish", prepare):
             folder, listing = found
-            listing = await Transfer(FolderSource(data, listing), IncomingFiles(folder)).run()
+            with closing(Reservation(self._account, [folder])) as reservation:
+                listing = await Transfer(FolderSource(data, listing), IncomingFiles(folder, reservation)).run()
             self._copied[task_id] = folder, listing
 
     def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:

@@ -29,7 +29,7 @@ from ariacluster.domain.task import Result
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import sync_path
-from ariacluster_node.system.disk_reserve import with_reserve
+from ariacluster_node.system.disk_reserve import PIECES_FOR_LOG, is_disk_full, release, with_reserve
 
 log = structlog.get_logger()
 
@@ -192,6 +192,8 @@ class Manifests:
             except sqlite3.Error as error:
                 if type(error) is sqlite3.DatabaseError:  # its subclasses don't mean that the file is damaged
                     self._delete_index()
+                elif is_disk_full(error):  # Make room for the caller's next try.
+                    release(self._data_folder, keep=PIECES_FOR_LOG)
                 raise OSError(errno.EIO, str(error), str(self._index)) from error
             finally:
                 self._is_current = False

@@ -64,8 +64,8 @@ class LocalDownloadStorage:
         self._task_locks = TaskLocks()
         self._manifests = Manifests(self._folder, data_folder)
         self._publisher = Publisher(self._folder, self._manifests)
-        self._finished = FinishedDownloads(self._folder, self._manifests, self._publisher)
         self.files = StoredFiles(self._folder, self._manifests, self._publisher, node_name or node_id)
+        self._finished = FinishedDownloads(self._folder, self._manifests, self._publisher, self.files.account)
 
     def close(self) -> None:
         self._manifests.close()

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
+from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
@@ -172,6 +173,7 @@ class StoredFiles:
     """The finished files in `folder`, by the id of their manifest and their number. `node_name` is for messages."""
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, node_name: str) -> None:
+        self.account = DiskAccount(folder.root)
         self._root = folder.root
         self._folder = folder
         self._manifests = manifests
@@ -486,11 +488,13 @@ class StoredFiles:
 
     # -- delete ---------------------------------------------------------------------------------------------------
 
-    async def delete(self, manifest_id: str, proof: Proof | None = None, page: range | None = None) -> list[str]:
+    async def delete(
+        self, manifest_id: str, proof: Proof | None = None, page: Collection[int] | None = None
+    ) -> list[str]:
         """Delete the files that a `check` has found intact and that have their time, and the folders of their own that are
         empty then. Without `proof`, a user has asked for it. Return the paths of the files that stay. Raises `Unavailable`."""
 
-        def delete(numbers: range) -> list[str]:
+        def delete(numbers: Collection[int]) -> list[str]:
             emptied: set[_Emptied] = set()
             try:
                 return self._delete(manifest_id, numbers, proof, emptied)
@@ -517,7 +521,9 @@ class StoredFiles:
             if (self._root / folder).is_dir():
                 sync_path(self._root / folder)
 
-    def _delete(self, manifest_id: str, numbers: range, proof: Proof | None, emptied: set[_Emptied]) -> list[str]:
+    def _delete(
+        self, manifest_id: str, numbers: Collection[int], proof: Proof | None, emptied: set[_Emptied]
+    ) -> list[str]:
         if (manifest := self._manifests.get(manifest_id)) is None:
             return []
         kept = []
@@ -595,6 +601,26 @@ class StoredFiles:
             os.close(folder)
 
     # -- files from other nodes -----------------------------------------------------------------------------------
+
+    def staging_of(self, task_id: str) -> Path:
+        """Return the folder in which this node downloads the task, whether it exists or not."""
+        return self._folder.staging / task_id
+
+    async def exists(self, path: str) -> bool:
+        """Return whether there is anything at this path below the download folder."""
+        return await _read(os.path.lexists, self._root / path)
+
+    async def sizes_at(self, paths: Mapping[int, str]) -> dict[int, int]:
+        """Return the sizes of those files that exist, by the keys of their paths."""
+
+        def measure() -> dict[int, int]:
+            sizes = {}
+            for key, path in paths.items():
+                with suppress(OSError, ValueError):
+                    sizes[key] = os.lstat(f"{self._root}/{path}").st_size
+            return sizes
+
+        return await _read(measure)
 
     async def is_staged(self, task_id: str) -> bool:
         """Return whether the task has a staging folder on this node: its download is not reported yet, or it seeds."""
@@ -716,6 +742,9 @@ class StoredFiles:
         await _read(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Listing(files=(whole_file(path.name, row.size, row.modified),)))
         listing = await Transfer(source, IncomingFiles(incoming / path.name)).run()
+        await in_thread(
+            "storage.cannot_delete", path.unlink
+        )  # Otherwise the whole group would pile up on the first disk.
         return NewFile(replace(row, digests=listing.files[0].digests), incoming / path.name / "1")
 
     async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:

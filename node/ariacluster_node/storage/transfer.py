@@ -18,12 +18,11 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
-from ariacluster.units import format_size
+from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
 from ariacluster_node.storage.safe_paths import open_regular, remove, sync_path
 from ariacluster_node.system.concurrency import SpeedMeter, Throttle
-from ariacluster_node.system.disk_space import disk_space
 
 log = structlog.get_logger()
 
@@ -292,11 +291,14 @@ def _is_plausible(file: ListedFile) -> bool:
 
 
 class IncomingFiles:
-    """Implement `Incoming` in `folder`, which exists. `min_free`: bytes that must stay free on its disk."""
+    """Implement `Incoming` in `folder`, which exists. It grows the `reservation` as needed, and raises `NoRoom`.
 
-    def __init__(self, folder: Path, min_free: int = 0) -> None:
+    Without one, the caller has reserved the space.
+    """
+
+    def __init__(self, folder: Path, reservation: Reservation | None = None) -> None:
         self._folder = folder
-        self._min_free = min_free
+        self._reservation = reservation
 
     async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
         def work() -> dict[int, int]:
@@ -304,21 +306,16 @@ class IncomingFiles:
             for number, file in files.items():
                 with open(self._folder / str(number), "ab", opener=_no_links) as opened:
                     lengths[number] = opened.truncate(min(file.size, opened.tell()))
-            self._check_room(sum(max(0, file.length - lengths[number]) for number, file in files.items()))
+            if self._reservation:
+                self._reservation.account.grow(self._reservation, sum(file.length for file in files.values()))
             return lengths
 
         return await in_thread("storage.cannot_write", work)
 
-    async def check_room(self, needed: int) -> None:
-        """Raise `Unavailable` unless the disk has room for so many bytes."""
-        await in_thread("storage.cannot_write", self._check_room, needed)
-
-    def _check_room(self, needed: int) -> None:
-        if needed and needed + self._min_free > disk_space(self._folder).free:
-            raise Unavailable("storage.no_room", size=format_size(needed), reserve=format_size(self._min_free))
-
     async def write(self, number: int, offset: int, data: bytes) -> None:
         def work() -> None:
+            if self._reservation:
+                self._reservation.account.check_write(self._folder, len(data))
             with open(self._folder / str(number), "r+b", opener=_no_links) as file:
                 file.seek(offset)
                 file.write(data)

@@ -28,6 +28,9 @@ PIECES, PIECE_BYTES = 32, 128 * 1024
 PIECES_FOR_START = 8
 """A running node leaves these, so that it can be started again."""
 
+PIECES_FOR_LOG = 16
+"""The index of the files leaves these, because it can be rebuilt."""
+
 PIECES_FOR_CLEANUP = 24
 """With only these left, the node takes no new tasks. They are for the changes that make room, such as `rm --data`."""
 

@@ -67,6 +67,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """Why the node can't delete the files of a removed task, or empty."""
     relayed_speed: int = 0
     """Bytes/s that relays bring for its downloads. They are part of the relays' `download_speed`, not of its own."""
+    disk_reserved: int = 0
+    """The part of `disk_free` that is reserved for its copies, and by other nodes on its machine."""
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

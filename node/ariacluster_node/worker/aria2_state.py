@@ -1,7 +1,8 @@
 """The worker's view of aria2: its downloads and their attempts. Turns tasks into jobs, applies limits, and notices crashes."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,6 +55,7 @@ class Aria2State:
         documents: Documents,
         local_servers: Callable[[Task], tuple[str, ...]],
         bandwidth: Bandwidth,
+        reserve: Callable[[Task, int, bool], Awaitable[None]],
     ) -> None:
         self.downloads: dict[str, Download] = {}
         self.attempts: dict[str, int] = {}
@@ -72,6 +74,7 @@ class Aria2State:
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
+        self._reserve = reserve
         self._local_servers = local_servers
         self._bandwidth = bandwidth
 
@@ -180,6 +183,7 @@ class Aria2State:
             size=task.size,
             seed_only=task.result is not None,
             uploaded=task.uploaded,
+            reserve=partial(self._reserve, task),
         )
 
     async def share_document(self, file: DocumentFile) -> Document:

@@ -13,16 +13,23 @@ from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo
+from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, Withdraw
 from ariacluster_node.state.file_locations import differing_paths
 from ariacluster_node.state.origin_servers import hash_links
 from ariacluster_node.state.retry import DISK_FULL
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, attempt_failed
+from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import Receipt
 
 MAX_LISTED_BYTES = 12 * 1024
 """Limit for the paths in a result, in bytes. With those of its copy, a command must fit into one log entry, or the
 task could never end."""
+
+NO_ROOM_DELAY_MS = 2_000
+"""By then, the leader has a status report with the reservations that have left no room for a task."""
+
+OTHER_DISK_DELAY_MS = 30_000
+"""The leader can't tell when a further disk has room, so the task tries again after this time."""
 
 
 Outcome = list[Command] | AriaClusterError
@@ -67,6 +74,13 @@ def filled_disk(task: Task, fetched: int) -> Fail:
     """Build the failure of a download of unknown size that filled the disk."""
     reason = message("failure.filled_disk", size=format_size(fetched))
     return attempt_failed(task, DISK_FULL, reason, permanent=True)
+
+
+def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = False) -> Withdraw:
+    """Give back a task that needs so many bytes here. That frees its slot, and another node may take it."""
+    if error.is_main_disk:
+        return Withdraw(task.id, task.attempt, error.message, NO_ROOM_DELAY_MS, discard, needed)
+    return Withdraw(task.id, task.attempt, error.message, OTHER_DISK_DELAY_MS, discard)
 
 
 def download_failed(task: Task, download: Download) -> Fail:

@@ -9,6 +9,7 @@ from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks
+from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.staging_index import StagingIndex
@@ -21,6 +22,7 @@ class WorkerContext:
     storage: DownloadStorage
     aria2: Aria2State
     staging: StagingIndex
+    space: DownloadSpace
     health: HealthMonitor
     checks: BackgroundChecks
     handoffs: HandoffTarget

@@ -9,9 +9,10 @@ import itertools
 import posixpath
 import random
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -127,6 +128,8 @@ class GroupOrigin:
         """The group's part of the node's speed limit for small files, in bytes/s; 0 for none."""
         self.requests = 0
         """Requests for small files that are under way."""
+        self.reserve: Callable[[int, int, bool], Awaitable[None]] | None = None
+        """Like `Job.reserve`, but gets the number of the large file first."""
         self.options: Mapping[str, str] = live_options(job.group.spec.options)
         self.received = SpeedMeter()
         """Measures small files."""
@@ -329,7 +332,9 @@ class GroupOrigin:
             starts_over = last is not None and retry.cause(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
             is_resumed = await in_thread("storage.cannot_prepare", lambda: any(folder.iterdir()))
-            job = self._job_for(task, folder, scopes.server)
+            job = replace(
+                self._job_for(task, folder, scopes.server), reserve=self.reserve and partial(self.reserve, number)
+            )
             download = await self._run_job(job, _LargeFile(number, entry, is_resumed))
         if download.status != "complete":
             failure = download_failed(task, download)

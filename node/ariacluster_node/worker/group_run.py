@@ -12,18 +12,18 @@ from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
-from ariacluster.domain.listing import Entry, numbers_of_page
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.name_conflicts import FILE_EXISTS, OTHER_CONTENT, TAKEN_AWAY
 from ariacluster.domain.task import FailureKind, Result, Task
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.files.group_transfer import TransferContext
+from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
+from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.system.concurrency import WakeEvent, run_all
-from ariacluster_node.system.disk_space import disk_space
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held
 from ariacluster_node.worker.group_peers import GroupPeers, row_for
@@ -33,9 +33,6 @@ log = structlog.get_logger()
 PART_FILES, PART_BYTES, PART_S = 1_000, 64_000_000, 1.0
 """A part is published when it reaches one of these limits. Its files share the fsyncs of the manifest and the folders."""
 
-
-MANIFEST_BYTES = 1_000_000
-"""Room for the rows of a part."""
 
 MAX_PASSES = 4
 """Passes over the listing, of which the last only looks. A program that takes files away must not cause endless downloads."""
@@ -64,6 +61,17 @@ class _Totals:
         self.attempt = max(self.attempt, row.attempt)
 
 
+@dataclass
+class _Share:
+    """The part of the group's reservation that belongs to a file, from its request until it is published."""
+
+    size: int
+    overlap: int
+    """See `GroupSpace`."""
+    staged: int = 0
+    """Its bytes in `GroupSpace.staging`."""
+
+
 class GroupRun:
     """The attempt of `group`, whose secrets are decrypted. `origin` fetches files from their servers."""
 
@@ -77,6 +85,10 @@ class GroupRun:
         self._listings = listings
         self._peers = GroupPeers(context, listings, group)
         self._transfer = self._peers.transfer
+        self._space = self._transfer.space
+        self._shares: dict[int, _Share] = {}
+        self._refusal: NoRoom | None = None
+        origin.reserve = self._reserve_file
         self._present = _Totals()
         """The files that the first pass has found in place."""
         self._published = _Totals()
@@ -121,11 +133,18 @@ class GroupRun:
             self._outcome = replace(self._outcome, result=await self._get_all(), status="complete")
         except GatewayError as error:
             self._fail(error)
+        except NoRoom as refusal:
+            self._refusal = refusal
         except AriaClusterError as error:
             self._fail(GatewayError(retry.IO_ERROR, error.message))
         except Exception as error:
             log.exception("work for a task failed", task=self._group.id, work="group")
             self._fail(GatewayError(retry.IO_ERROR, explain(error)))
+        finally:
+            self._space.close()
+        if self._refusal:
+            self._fail(GatewayError(retry.DISK_FULL, self._refusal.message))
+            self._outcome = replace(self._outcome, refusal=self._refusal)
 
     def _fail(self, error: GatewayError) -> None:
         self._outcome = replace(
@@ -139,7 +158,7 @@ class GroupRun:
 
     async def _get_all(self) -> Result:
         """Return the result once a pass has found all files in place. The user may delete early ones meanwhile."""
-        await self._files.incoming_folder(self._group.id, self._group.spec.path)
+        await self._space.reserve(self._page)
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
             self._is_fetching = True
@@ -196,9 +215,16 @@ class GroupRun:
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
                         continue
                     await self._peers.take_lacking(index, lacking)
+                    overlaps = await self._space.overlaps(lacking)
+                    # The user may have deleted files since the group's space was reserved.
+                    await self._space.reservation.grow_to(
+                        sum(entry.size or 0 for entry in lacking.values()) - sum(overlaps.values())
+                    )
                     # A file that has failed before comes last, because its refusal may hold all that follow.
                     for number in sorted(lacking, key=failed_before.__contains__):
                         await self._open_files.acquire()
+                        self._shares[number] = _Share(lacking[number].size or 0, overlaps.get(number, 0))
+                        await self._space.take_overlap(self._shares[number].overlap)
                         downloads.create_task(
                             self._download(number, lacking[number], has_failed=number in failed_before)
                         )
@@ -207,15 +233,19 @@ class GroupRun:
         self._is_fetching = False
         self._wake_publisher()
 
+    async def _page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
+        try:
+            return await self._listings.page(listing, index)
+        except Unavailable:
+            raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_document", kind=FailureKind.UNREACHABLE) from None
+
     async def _lacking(self, index: int, found: _Totals) -> tuple[dict[int, Entry], set[int]]:
         """Return the entries of a page whose files must be fetched, and the numbers of those that have failed before.
 
         Remove the rows of files that have left the group.
         """
-        try:
-            entries = await self._listings.page(self._listing, index)
-        except Unavailable:
-            raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_document", kind=FailureKind.UNREACHABLE) from None
+        entries = await self._page(self._listing, index)
+        await delete_dropped_files(self._files, self._replica.state.tasks.get(self._group.id, self._group), entries)
         files, faults, _ = await self._files.check(self._group.id, numbers=numbers_of_page(index))
         wanted = {number: entry for number, entry in entries.items() if not entry.is_dropped}
         await self._files.change_rows(self._transfer.head, files.keys() - wanted.keys(), as_removed)
@@ -255,6 +285,10 @@ class GroupRun:
                 self._wake_publisher()
         finally:
             self._open_files.release()
+            if self._space.staging:
+                self._space.staging.release(self._shares[number].staged)
+            if number not in self._part:
+                self._space.return_overlap(self._shares.pop(number).overlap)
 
     def _postpone(self, error: GatewayError) -> None:
         """Note a file that has not been requested, because its server is on hold."""
@@ -287,21 +321,37 @@ class GroupRun:
                 await self._wake_publisher.wait(PART_S)
             await self._publish_part()
 
-    async def _fitting(self, part: dict[int, NewFile]) -> dict[int, NewFile]:
-        """Return the files that the disk has room for.
+    async def _reserve_file(self, number: int, size: int, _is_announced: bool) -> None:
+        """Reserve the bytes of a large file beyond its listed size. A refusal ends the attempt."""
+        share = self._shares[number]
+        try:
+            await self._space.reservation.add(size - share.size)
+            if self._space.staging:
+                await self._space.staging.add(size - share.staged)
+                share.staged = max(share.staged, size)
+        except NoRoom as refusal:
+            self._refusal = refusal
+            self._wake_publisher()
+            raise
+        share.size = max(share.size, size)
 
-        The last one may reach into `min_free`, so that the node reports its disk as full, and the task waits for room.
-        """
-        if not part:
-            return part
-        incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
-        free = (await asyncio.to_thread(disk_space, incoming)).free
+    async def _fitting(self, part: dict[int, NewFile]) -> dict[int, NewFile]:
+        """Return the files that the disk has room for. Those of unknown size have no reservation yet."""
+        unreserved = {number: max(0, file.row.size - self._shares[number].size) for number, file in part.items()}
+        room = await self._space.reservation.add_up_to(sum(unreserved.values())) if any(unreserved.values()) else 0
         fitting = {}
         for number, file in part.items():
-            size = len(file.content) if isinstance(file.content, bytes) else 0
-            if not size or free >= max(self._replica.state.settings.min_free, size + MANIFEST_BYTES):
+            if unreserved[number] <= room:
                 fitting[number] = file
-                free -= size
+                room -= unreserved[number]
+        try:
+            await self._space.reservation.add(sum(unreserved[number] for number in part.keys() - fitting.keys()) - room)
+        except NoRoom as refusal:
+            self._refusal = refusal
+        else:
+            fitting = part
+        if in_memory := sum(len(file.content) for file in fitting.values() if isinstance(file.content, bytes)):
+            await self._space.check_write(in_memory)
         return fitting
 
     async def _publish_part(self) -> None:
@@ -312,9 +362,12 @@ class GroupRun:
         head = self._transfer.head
         fitting = await self._fitting(part)
         errors = await self._files.publish_part(head, fitting) if fitting else {}
-        if len(fitting) < len(part):
-            raise GatewayError(retry.DISK_FULL, "failure.disk_full")
+        if self._refusal:
+            raise self._refusal
         for number, file in part.items():
+            overlap = self._shares.pop(number).overlap
+            self._space.note_published(file.row.size, overlap)
+            self._space.return_overlap(overlap)
             self.origin.unpublished_bytes -= file.row.size
             if error := errors.get(number):
                 reason = self._on_this_node(error.message)

@@ -86,11 +86,6 @@ class HealthMonitor:
         self._problem = await self._storage.problem(after_error=after_error)
         return not self._problem
 
-    @property
-    def free(self) -> int:
-        """Free bytes on the disk; 0 if unknown."""
-        return self._free or 0
-
     async def check(self, fault: str, settings: ClusterSettings, *, force: bool = False) -> NodeHealth:
         """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
         interval."""

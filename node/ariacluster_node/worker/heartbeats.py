@@ -282,6 +282,7 @@ class Heartbeats:
             upload_speed=totals.upload_speed,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
+            disk_reserved=await self._keeper.work.context.files.account.reserved_besides_tasks(),
             cpu=stats.cpu,
             memory=stats.memory,
             uptime=now - self._started_at,

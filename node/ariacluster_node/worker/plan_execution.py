@@ -5,19 +5,18 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import structlog
-from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
-from ariacluster.messages import message, to_text
-from ariacluster.units import format_size
+from ariacluster.messages import to_text
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
 from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
+from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
 from ariacluster_node.worker.aria2_state import PreparedTask
 from ariacluster_node.worker.attempt_results import (
@@ -25,6 +24,7 @@ from ariacluster_node.worker.attempt_results import (
     download_failed,
     file_info_command,
     filled_disk,
+    waits_for_room,
 )
 from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
 from ariacluster_node.worker.completion import Completion
@@ -223,8 +223,7 @@ class ActionRunner:
         return "held back" if self._health.writable else "folder not writable"
 
     async def _report_started(self, actions: Sequence[ReportStarted]) -> list[Outcome]:
-        withdrawn = self._withdraw_too_large(actions)
-        return [withdrawn.get(action.task.id) or [self._start_command(action)] for action in actions]
+        return [[self._start_command(action)] for action in actions]
 
     def _start_command(self, action: ReportStarted) -> Start:
         task, size = action
@@ -233,31 +232,6 @@ class ActionRunner:
         if task.document is not None:
             size = max(size, task.size)  # aria2 counts only the started files of a Metalink
         return Start(task.id, task.attempt, size)
-
-    def _withdraw_too_large(self, actions: Sequence[ReportStarted]) -> dict[str, list[Command]]:
-        """Give new tasks back whose files don't fit beside those of the others. The leader did not know their sizes."""
-        new = [
-            (task, size)
-            for task, size in actions
-            if size and not (task.size or task.listing or task.id in self._resumed)
-        ]
-        if not new or not self._health.free:
-            return {}
-        state, me = self._replica.state, self._replica.node_id
-        written = sum(
-            self._aria2.downloads[task.id].completed
-            for task in state.assigned_to(me)
-            if task.id in self._aria2.downloads
-        )
-        free = max(0, self._health.free + written - state.expected_bytes(me))
-        withdrawn: dict[str, list[Command]] = {}
-        for task, size in new:
-            if size <= free - state.settings.min_free:
-                free -= size
-                continue
-            reason = message("released.large", size=format_size(size), node=state.name_of(me), free=format_size(free))
-            withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
-        return withdrawn
 
     async def _follow_documents(self, actions: Sequence[FollowDocument]) -> list[Outcome]:
         return [await self._follow_document(action) for action in actions]
@@ -276,8 +250,7 @@ class ActionRunner:
             return (await self._add_downloads([AddDownload(task, discard_existing=False)]))[0]
         size = min(file.size, document.size)  # which is limited to what the log can hold
         started = [Start(task.id, task.attempt)] if task.state is TaskState.QUEUED else []
-        withdrawn = self._withdraw_too_large([ReportStarted(replace(task, size=0), size)]).get(task.id, [])
-        return [*started, RecordDocument(task.id, task.attempt, document, metadata, size), *withdrawn]
+        return [*started, RecordDocument(task.id, task.attempt, document, metadata, size)]
 
     async def _report_results(self, actions: Sequence[ReportResult]) -> list[Outcome]:
         return [
@@ -339,6 +312,8 @@ class ActionRunner:
 
     def _failure_commands(self, action: ReportFailed) -> list[Command]:
         task, download = action
+        if isinstance(download.refusal, NoRoom):
+            return [waits_for_room(task, download.refusal, download.refusal.needed)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:

@@ -71,6 +71,7 @@ class Worker:
         self._checks = context.checks
         self._handoffs = context.handoffs
         self._staging = context.staging
+        self._space = context.space
         self._errors = context.errors
         self._runner = runner
         self._credentials = credentials
@@ -156,6 +157,7 @@ class Worker:
     async def run(self) -> None:
         """Run until cancelled."""
         self._staging.forget()  # an earlier run may have been cancelled half-way
+        self._space.close()
         async with asyncio.TaskGroup() as group:
             self._handoffs.attach(group, self._wake)
             self._checks.attach(group, self._wake)
@@ -196,11 +198,10 @@ class Worker:
         tasks, failures = self._validate(state.assigned_to(self._replica.node_id))
         tasks, misplaced = self._split_misplaced(tasks)
         self._keep_only(tasks)
-        # Before the plan, because that stops all downloads on a full disk, and then the one that filled it is unknown.
-        if outgrown := self._fail_largest_unsized(tasks):
-            await self._propose(outgrown + seeding)
-            self._wake()
-            return
+        # Before the plan, which starts the downloads that have room, and stops the others.
+        too_large = await self._reserve_space(tasks)
+        failures += [command for commands in too_large.values() for command in commands]
+        tasks = [task for task in tasks if task.id not in too_large]
         # Before the plan is executed, because that removes and replaces the downloads that these commands describe.
         commands = failures + self._crash_commands(tasks) + await self._aria2.keep_documents(tasks)
         result = await self._execute(self._plan(tasks))
@@ -369,19 +370,13 @@ class Worker:
                 commands.append(attempt_results.aria2_crashed(task, crashes))
         return commands
 
-    def _fail_largest_unsized(self, tasks: Sequence[Task]) -> list[Command]:
-        """Fail the largest download of unknown size if it filled the disk. The others can use the space it frees."""
-        downloads = [(self._aria2.downloads.get(task.id), task) for task in tasks if not (task.size or task.listing)]
-        unsized = [
-            (d.completed, task.id, task) for d, task in downloads if d and not d.total and d.status != "complete"
-        ]
-        if not self._health.health.full or not unsized:
-            return []
-        size, _, largest = max(unsized)
-        if size <= self._health.free:
-            return []
-        log.warning("a download without a known size filled the disk", task=largest.id, bytes=size)
-        return [attempt_results.filled_disk(largest, size)]
+    async def _reserve_space(self, tasks: Sequence[Task]) -> dict[str, list[Command]]:
+        attempts = {task.id: task.attempt for task in tasks}
+        current = (gid for gid, attempt in self._aria2.attempts.items() if attempts.get(gid) == attempt)
+        downloads = {gid: self._aria2.downloads[gid] for gid in current if gid in self._aria2.downloads}
+        folders = self._staging.entries.items()
+        complete = {task_id for task_id, folder in folders if folder.receipt or folder.content_hash is not None}
+        return await self._space.reconcile(tasks, downloads, complete)
 
     # -- execute and report ----------------------------------------------------------------------------------------
 

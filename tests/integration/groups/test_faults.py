@@ -328,7 +328,7 @@ async def test_group_waits_on_a_full_disk_and_keeps_what_fits(tmp_path: Path, so
         await ask(node, "PATCH", "/settings", {"min_free": 5_000_000, "retry_delay": 1, "max_retry_delay": 1})
         links = "\n".join(source.url + name for name in source.files)
         group = (await ask(node, "POST", "/groups", {"text": links, "name": source.name}))["task"]
-        await task_when(node, group, lambda found: "full" in found["reason"], "the group waits for room")
+        await task_when(node, group, lambda found: found["reason_code"] == "waiting.disk", "the group waits for room")
         kept = files_in(disk / source.name)
         assert len(kept) >= 10
         assert not await run("mount", "-o", "remount,size=100m", disk)

@@ -153,7 +153,7 @@ async def test_permission_survives_a_restart_and_the_token_does_not(tmp_path: Pa
     async with origin.serving() as server:
         try:
             old_token = await start()
-            file = local_nodes._own_folder() / f"{node.process.pid}.token"
+            file = local_nodes.runtime_folder() / f"{node.process.pid}.token"
             assert stat.S_IMODE((await asyncio.to_thread(file.stat)).st_mode) == 0o600
             server.throttle(path, 100_000)
             [task] = await add(node, server.url(path))

@@ -22,6 +22,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system.disk_space import DiskSpace
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
@@ -105,6 +106,7 @@ class SiteNode(Wiring):
         self.download_folder = data / "downloads"
         self.disk = LocalDownloadStorage(self.download_folder, me.id, data, name)
         """The real folder with the finished files. The worker doesn't use it."""
+        self.disk.files.account.measure = lambda _: DiskSpace(self.machine.now.disk_free, self.machine.now.disk_total)
         _deletions.append(weakref.finalize(self, _delete, data, self.disk))
         self.small_files = FakeSmallFiles()
         adapters = Adapters(

@@ -19,6 +19,10 @@ from tests.unit.storage.steps import A, below, edit
 from tests.unit.storage.test_parts import FIRST, on_disk, publish
 
 
+async def no_entries(_listing: object, _index: int) -> dict[int, Any]:
+    return {}
+
+
 class Pair:
     """The node `a` has downloaded the group for `b`."""
 
@@ -28,7 +32,9 @@ class Pair:
 
     def copy(self) -> GroupCopy:
         node = self.keeper
-        context = TransferContext(node.replica, node.disk.files, self.site.peers, node.bandwidth, asyncio.Semaphore(4))
+        context = TransferContext(
+            node.replica, node.disk.files, self.site.peers, node.bandwidth, asyncio.Semaphore(4), no_entries
+        )
         return GroupCopy(context, node.task(A), list)
 
     def lie_in_first_row(self, monkeypatch: pytest.MonkeyPatch, **fields: Any) -> None:

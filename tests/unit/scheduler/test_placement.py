@@ -330,7 +330,7 @@ def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> Non
             task(size=2 * 10**11),
             [node("a"), node("b", unwritten=40 * GB), node("c", online=False), node("d", unwritten=10**12)],
             "No node has 200 GB of free disk space: name-a has 99.0 GB available; name-b has 59.0 GB available;"
-            " name-d has 0 B available.",
+            " name-d has 0 B available. It starts by itself once you make room.",
         ),
         (task(), [node("a", evacuate=True)], "No node can run this download: name-a has only 100 GB free."),
         (task(), [node("a", drain_until=5)], "No node can run this download: name-a is draining."),

@@ -11,6 +11,7 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster_node.storage import transfer
+from ariacluster_node.storage.disk_account import DiskAccount, NoRoom, Reservation
 from ariacluster_node.storage.interface import BLOCK_BYTES, ListedFile, Listing
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from tests.support.fakes.download_storage import MemorySource
@@ -132,8 +133,10 @@ async def test_running_download_is_followed_without_a_slot_and_compared_at_its_e
 async def test_transfer_without_room_is_refused_at_once(tmp_path: Path, listed: Listing | None, min_free: int) -> None:
     sender = Sender(b"1", listed=listed)
     sender.limit = 0
-    with pytest.raises(Unavailable, match="disk is full"):
-        await Transfer(sender, IncomingFiles(tmp_path, min_free)).run()
+    account = DiskAccount(tmp_path)
+    account.min_free = lambda: min_free
+    with pytest.raises(NoRoom):
+        await Transfer(sender, IncomingFiles(tmp_path, Reservation(account, [tmp_path]))).run()
 
 
 async def test_file_is_not_resumed_after_a_failed_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -114,7 +114,7 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
         await site.commit(Submit(A, node.credentials.encrypt(spec)), Assign(A, 1, node.me.id, ""))
         await until(lambda: node.status_of(A)() == "downloading")
         [job] = node.downloader.added
-        assert job == Job(
+        assert msgspec.structs.replace(job, reserve=None) == Job(
             gid=A,
             urls=spec.urls,
             folder=node.storage.root / ".ariacluster" / "00000000000000ee" / A / "data",
@@ -785,6 +785,7 @@ async def test_file_that_does_not_fit_beside_another_is_given_back(site: FakeSit
         node.downloader.progress(B, 1, size)
         await until(lambda: node.status_of(B)() == "pending")
     assert (node.task(B).size, node.task(B).data_node, node.task(B).failures) == (size, None, ())
+    assert node.task(B).needed_space == ((node.me.id, size),)
     assert (node.status_of(A)(), node.origin_probe.asked) == ("downloading", [])
 
 

@@ -1,0 +1,98 @@
+"""Reserve the disk space for all files of a group that this folder lacks, before the first one is fetched."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
+from ariacluster.domain.task import Task
+from ariacluster_node.storage.disk_account import Reservation
+from ariacluster_node.storage.stored_files import StoredFiles
+
+FILE_OVERHEAD_BYTES = 5_000
+"""A file takes up to this much more than its size: the rest of its last block, and its rows in the manifest."""
+
+ReadPage = Callable[[StoredListing, int], Awaitable[dict[int, Entry]]]
+"""See `Listings.page`."""
+
+
+class GroupSpace:
+    """The space for one run or one copy of `group`. The methods raise `NoRoom`. Call `close` in the end.
+
+    A file that replaces another one needs both for a moment. That is its overlap. The group must have room for the largest
+    overlap, and replaces more files at a time only if there is room for them, too.
+    """
+
+    def __init__(self, files: StoredFiles, group: Task, *, is_copy: bool) -> None:
+        self.reservation = Reservation(files.account, [files.staging_of(group.id)], is_copy=is_copy)
+        self.staging: Reservation | None = None
+        """Set if the group is on a further disk. Its large files pass through the download folder's own."""
+        self.is_tight = False
+        """There is no room to replace all files at once."""
+        self._files = files
+        self._group = group
+        self._overlap_room = 0
+        self._overlap_in_use = 0
+        self._overlap_returned = asyncio.Event()
+
+    async def reserve(self, read_page: ReadPage) -> None:
+        group, listing = self._group, self._group.listing
+        assert listing is not None
+        incoming = await self._files.incoming_folder(group.id, group.spec.path)
+        staging = self._files.staging_of(group.id)
+        if incoming.is_relative_to(staging.parent):
+            self.reservation.folders = [incoming, staging]
+        else:
+            self.reservation.folders = [incoming]
+            self.staging = self.staging or Reservation(self._files.account, [staging])
+        # Only a result has the sizes that the listing lacks.
+        size = group.result.total_bytes if group.result else listing.total_bytes
+        count, all_overlaps, largest_overlap = listing.file_count, 0, 0
+        if await self._files.exists(group.spec.path):
+            for index in range(len(listing.pages)):
+                entries = await read_page(listing, index)
+                rows, faults, _ = await self._files.look(group.id, numbers_of_page(index))
+                lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
+                for number in lacking.keys() & rows.keys() - faults.keys():
+                    if rows[number].is_for(lacking[number]):
+                        listed_size = lacking.pop(number).size or 0
+                        size -= rows[number].size if group.result else listed_size
+                        count -= 1
+                overlaps = (await self.overlaps(lacking)).values()
+                count -= len(overlaps)
+                all_overlaps += sum(overlaps)
+                largest_overlap = max([largest_overlap, *overlaps])
+        await self.reservation.grow_to(size - all_overlaps + largest_overlap + count * FILE_OVERHEAD_BYTES)
+        self._overlap_room = largest_overlap
+        if all_overlaps > largest_overlap:
+            self._overlap_room += await self.reservation.add_up_to(all_overlaps - largest_overlap)
+        self.is_tight = self._overlap_room < all_overlaps
+
+    async def overlaps(self, lacking: Mapping[int, Entry]) -> dict[int, int]:
+        """Return the overlaps in bytes by number, for those of the entries at whose paths there is a file."""
+        paths = {number: f"{self._group.spec.path}/{entry.path}" for number, entry in lacking.items() if entry.size}
+        sizes = await self._files.sizes_at(paths) if paths else {}
+        return {number: min(size, lacking[number].size or 0) for number, size in sizes.items()}
+
+    async def take_overlap(self, overlap: int) -> None:
+        """Wait until the other replacements leave room for this one."""
+        while overlap and self._overlap_in_use and self._overlap_in_use + overlap > self._overlap_room:
+            self._overlap_returned.clear()
+            await self._overlap_returned.wait()
+        self._overlap_in_use += overlap
+
+    def return_overlap(self, overlap: int) -> None:
+        self._overlap_in_use -= overlap
+        self._overlap_returned.set()
+
+    async def check_write(self, length: int) -> None:
+        """Make sure that files with so many bytes can be written now."""
+        await self.reservation.grow_to(length)
+        await asyncio.to_thread(self.reservation.account.check_write, self.reservation.folders[0], length)
+
+    def close(self) -> None:
+        self.reservation.close()
+        if self.staging:
+            self.staging.close()
+
+    def note_published(self, size: int, overlap: int = 0) -> None:
+        self.reservation.release(size - overlap if overlap else size + FILE_OVERHEAD_BYTES)

@@ -1,0 +1,216 @@
+"""The account of disk space: every download, copy and group reserves its bytes here before it writes them.
+
+A reservation is granted if the disk keeps `min_free` when all reservations on it have been written. The disk itself tells how
+much of each has arrived, so resumed, sparse and preallocated files need no special care, and a restart loses nothing.
+"""
+
+import os
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster.units import format_size
+from ariacluster_node.state.file_locations import NO_ROOM
+from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.shared_ledger import SharedLedger
+from ariacluster_node.system.disk_space import DiskSpace, disk_space
+
+RECOUNT_S = 5.0
+"""Seconds for which a status report may use an old count of the bytes that have arrived."""
+
+MIN_SHARED_BYTES = 1_000_000
+"""Smaller reservations are over before other nodes need to know them."""
+
+_STAT_BLOCK_BYTES = 512
+
+
+class NoRoom(Unavailable):
+    """`needed` bytes don't fit. Only `available` do, which is negative if the disk has less than `min_free` left."""
+
+    def __init__(self, needed: int, available: int, min_free: int, *, is_main_disk: bool) -> None:
+        free, reserve = format_size(max(0, available)), format_size(min_free)
+        super().__init__(NO_ROOM, size=format_size(needed), free=free, reserve=reserve)
+        self.needed = needed
+        self.available = available
+        self.is_main_disk = is_main_disk
+        """False for a further disk below the download folder, whose free space the leader doesn't know."""
+
+
+class DiskAccount:
+    """The reservations on the disk of the download folder `root`, and on the disks below it."""
+
+    def __init__(self, root: Path) -> None:
+        self.min_free: Callable[[], int] = lambda: 0
+        self.measure: Callable[[Path], DiskSpace] = disk_space
+        self.ledger: SharedLedger | None = None
+        """Makes it one account with those of the other nodes on this machine."""
+        self._root = root
+        self._has_neighbors = False
+        """Other nodes had reservations when the ledger was last read."""
+        self._devices: dict[Reservation, int] = {}
+        """The open reservations with their disks."""
+        self._locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
+        """One per disk, so that a share that hangs delays no other disk."""
+
+    def grow(self, reservation: "Reservation", at_least: int = 0, more: int = 0, *, is_optional: bool = False) -> int:
+        """Grow a reservation to `at_least` bytes and then by `more`, and return by how much it has grown. Blocking.
+
+        Raises `NoRoom`, unless it `is_optional`: then it gets as much as there is.
+        """
+        folder = reservation.folders[0]
+        device = _device_of(folder)
+        with self._locks[device]:
+            growth = max(0, at_least - reservation.size) + more
+            if not growth:
+                return 0
+            needed, available = self._balance(reservation, device, growth)
+            if needed > available:
+                # Counting takes time, so it is only done when the disk is short of space.
+                for counted in (reservation, *self._others(reservation, device)):
+                    counted.count_arrived()
+                needed, available = self._balance(reservation, device, growth)
+            if needed > max(0, available):
+                if not is_optional:
+                    raise self._no_room(folder, needed, available)
+                growth = max(0, growth - needed + available)
+            reservation.granted += growth
+            self._devices[reservation] = device
+            if self.ledger and reservation.missing >= MIN_SHARED_BYTES:
+                # Another node may do the same now. Each publishes before it reads again, so at least one sees the other.
+                self._publish(device)
+                needed, available = self._balance(reservation, device, 0)
+                if needed > available and self._has_neighbors and not is_optional:
+                    reservation.granted -= growth
+                    self._publish(device)
+                    raise self._no_room(folder, needed, available)
+            if reservation.is_closed:  # Its owner has ended while this thread was running.
+                self.forget(reservation)
+            return growth
+
+    def check_write(self, folder: Path, length: int) -> None:
+        """Raise `NoRoom` if these bytes would break `min_free`, because another program has taken their space. Blocking."""
+        available = self.measure(folder).free - self.min_free()
+        if length > max(0, available):
+            raise self._no_room(folder, length, available)
+
+    def forget(self, reservation: "Reservation") -> None:
+        self._devices.pop(reservation, None)
+
+    async def reserved_besides_tasks(self) -> int:
+        """Return the bytes that copies and other nodes will still write to the main disk, and update the ledger.
+
+        The leader knows what this node's tasks will write.
+        """
+        is_idle = not (self._devices or self._has_neighbors or (self.ledger and self.ledger.published))
+        return 0 if is_idle else await in_thread("storage.cannot_read", self._recount)
+
+    def _recount(self) -> int:
+        devices, main_disk = self._devices.copy(), _device_of(self._root)
+        for reservation in devices:
+            if time.monotonic() - reservation.counted_at > RECOUNT_S:
+                reservation.count_arrived()
+        for device in {*devices.values(), *(self.ledger.published if self.ledger else ())}:
+            with self._locks[device]:
+                self._publish(device)
+        copies = (reservation for reservation, device in devices.items() if reservation.is_copy and device == main_disk)
+        return sum(copy.missing for copy in copies) + self._neighbors_bytes(main_disk)
+
+    def _publish(self, device: int) -> None:
+        if self.ledger:
+            self.ledger.publish(device, sum(reservation.missing for reservation in self._others(None, device)))
+
+    def _neighbors_bytes(self, device: int) -> int:
+        reserved = self.ledger.reserved_by_others(device) if self.ledger else 0
+        self._has_neighbors = reserved > 0
+        return reserved
+
+    def _others(self, reservation: "Reservation | None", device: int) -> list["Reservation"]:
+        return [other for other, disk in self._devices.copy().items() if disk == device and other is not reservation]
+
+    def _balance(self, reservation: "Reservation", device: int, growth: int) -> tuple[int, int]:
+        """Return the bytes that the grown reservation needs, and those that are available to it."""
+        needed = reservation.size + growth - reservation.arrived
+        # The disk is measured last, so that bytes which arrive meanwhile count twice instead of not at all.
+        reserved = sum(other.missing for other in self._others(reservation, device)) + self._neighbors_bytes(device)
+        return needed, self.measure(reservation.folders[0]).free - self.min_free() - reserved
+
+    def _no_room(self, folder: Path, needed: int, available: int) -> NoRoom:
+        return NoRoom(needed, available, self.min_free(), is_main_disk=_device_of(folder) == _device_of(self._root))
+
+
+class Reservation:
+    """Room for the files that arrive in `folders`, on the disk of the first one. It starts empty. Call `close` in the end."""
+
+    def __init__(self, account: DiskAccount, folders: Sequence[Path], *, is_copy: bool = False) -> None:
+        self.account = account
+        self.folders = folders
+        self.is_copy = is_copy
+        """It is not for a task that is assigned to this node."""
+        self.is_closed = False
+        self.granted = 0
+        """All bytes that it has ever got. Only the account changes this, under the disk's lock."""
+        self.arrived = 0
+        """The bytes that `folders` took on the disk at `counted_at` (monotonic seconds)."""
+        self.counted_at = time.monotonic()
+        self._released = 0
+
+    @property
+    def size(self) -> int:
+        """The bytes that `folders` may hold."""
+        return self.granted - self._released
+
+    @property
+    def missing(self) -> int:
+        return max(0, self.size - self.arrived)
+
+    async def grow_to(self, size: int) -> None:
+        """Raises `NoRoom`."""
+        if size > self.size:
+            await in_thread("storage.cannot_write", self.account.grow, self, size)
+
+    async def add(self, length: int) -> None:
+        """Raises `NoRoom`."""
+        if length > 0:
+            await in_thread("storage.cannot_write", self.account.grow, self, 0, length)
+
+    async def add_up_to(self, length: int) -> int:
+        """Add as many of these bytes as fit, and return their number."""
+        return await in_thread("storage.cannot_write", lambda: self.account.grow(self, more=length, is_optional=True))
+
+    def release(self, length: int) -> None:
+        """Note that files with so many bytes have left `folders`."""
+        self._released += min(length, self.size)
+        self.arrived = 0
+
+    def count_arrived(self) -> None:
+        """Blocking."""
+        released = self._released
+        arrived = sum(map(_allocated_bytes, self.folders))
+        # A file that was published meanwhile may be in the count, but is no longer in `size`.
+        self.arrived = arrived if released == self._released else 0
+        self.counted_at = time.monotonic()
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.account.forget(self)
+
+
+def _device_of(folder: Path) -> int:
+    """Return the number of the disk that has the folder, or will have it."""
+    for path in (folder, *folder.parents):
+        with suppress(OSError):
+            return os.stat(path).st_dev
+    return 0
+
+
+def _allocated_bytes(folder: Path) -> int:
+    total = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(OSError):
+                total += os.lstat(f"{parent}/{name}").st_blocks * _STAT_BLOCK_BYTES
+    return total

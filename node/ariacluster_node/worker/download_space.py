@@ -1,0 +1,114 @@
+"""Reserve the disk space for this node's single downloads and hand-offs, and give back the tasks that don't fit."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from ariacluster.domain.task import Task
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import Command
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.disk_account import NoRoom, Reservation
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.worker.attempt_results import file_info_command, filled_disk, waits_for_room
+
+
+class _Refusal(NamedTuple):
+    attempt: int
+    error: NoRoom
+    size: int
+    """The size of the task's files; 0 if it is still unknown."""
+
+
+class DownloadSpace:
+    """A size can be known from the task, from aria2's status, or from a response that the gateway is about to pass on."""
+
+    def __init__(self, replica: Replica, files: StoredFiles) -> None:
+        self._replica = replica
+        self._files = files
+        self._reservations: dict[str, Reservation] = {}
+        self._refusals: dict[str, _Refusal] = {}
+
+    async def reconcile(
+        self, tasks: Sequence[Task], downloads: Mapping[str, Download], complete: Collection[str]
+    ) -> dict[str, list[Command]]:
+        """Reserve the space for the assigned `tasks`, except those whose ids are `complete`, and release that of all others.
+
+        Return the commands for the tasks that don't fit, by id. These must not run.
+        """
+        writing = {task.id: task for task in tasks if _writes(task, downloads.get(task.id)) and task.id not in complete}
+        for task_id in self._reservations.keys() - writing.keys():
+            self._reservations.pop(task_id).close()
+        for task_id, refusal in list(self._refusals.items()):
+            if task_id not in writing or writing[task_id].attempt != refusal.attempt:
+                del self._refusals[task_id]
+        growing = []
+        for task in writing.values():
+            if task.id not in self._reservations:
+                self._reservations[task.id] = Reservation(self._files.account, [self._files.staging_of(task.id)])
+            size, is_known = self._size_of(task, downloads.get(task.id))
+            if size > self._reservations[task.id].size and task.id not in self._refusals:
+                growing.append(self._grower(task, size, is_known))
+        if growing:
+            await asyncio.to_thread(lambda: [grow() for grow in growing])
+        refused = list(self._refusals.items())
+        return {
+            task_id: self._commands(writing[task_id], refusal) for task_id, refusal in refused if task_id in writing
+        }
+
+    async def reserve(self, task: Task, size: int, is_known: bool) -> None:
+        """Implement `Job.reserve`."""
+        if task.id not in self._reservations or size <= self._reservations[task.id].size:
+            return
+        if error := await asyncio.to_thread(self._grower(task, size, is_known)):
+            raise error
+
+    def close(self) -> None:
+        while self._reservations:
+            self._reservations.popitem()[1].close()
+
+    def _grower(self, task: Task, size: int, is_known: bool) -> Callable[[], NoRoom | None]:
+        """Return a blocking function that grows the task's reservation, or notes and returns the refusal."""
+        reservation = self._reservations[task.id]
+
+        def grow() -> NoRoom | None:
+            try:
+                reservation.account.grow(reservation, size)
+            except NoRoom as error:
+                self._refusals[task.id] = _Refusal(task.attempt, error, size if is_known else 0)
+                return error
+            return None
+
+        return grow
+
+    def _size_of(self, task: Task, download: Download | None) -> tuple[int, bool]:
+        """Return the bytes that the task's files take at least, and whether that is their final size."""
+        source = self._replica.state.tasks.get(task.source)
+        size = source.result.total_bytes if source and source.result else task.size
+        # aria2 counts whole pieces of a torrent, also those that reach into files that are not selected.
+        if download and not (task.torrent and task.size):
+            size = max(size, download.total)
+        if download and not size:
+            return download.completed, False
+        return size, True
+
+    def _commands(self, task: Task, refusal: _Refusal) -> list[Command]:
+        error, size = refusal.error, refusal.size
+        if size and not task.size:
+            # The leader must not send it back here just because of its first bytes.
+            return [file_info_command(task, size), waits_for_room(task, error, size, discard=True)]
+        if size:
+            return [waits_for_room(task, error, error.needed)]
+        own = self._reservations[task.id].arrived
+        is_to_blame = own > -error.available and own > 0
+        is_largest = all(own >= other.size for task_id, other in self._reservations.items() if task_id != task.id)
+        if is_to_blame and is_largest:
+            return [filled_disk(task, own)]
+        return [waits_for_room(task, error, 2 * (own + error.needed), discard=True)]
+
+
+def _writes(task: Task, download: Download | None) -> bool:
+    """Return whether the task needs a reservation here. A group makes its own."""
+    is_dry_run = task.spec.options.get("dry-run") == "true"
+    is_complete = download is not None and (download.status == "complete" or download.seeding)
+    return not (task.listing or is_dry_run or is_complete)
