@@ -84,7 +84,11 @@ class Gateway:
         def forget(handler: asyncio.Task[None]) -> None:
             self._idle.pop(handler, None)
             self._busy.pop(handler, None)
-            writer.transport.abort() if handler.cancelled() else writer.close()
+            if not handler.cancelled():
+                writer.close()
+            elif writer.get_extra_info("socket").fileno() != -1:
+                # asyncio fails to abort a transport that has closed itself after sending the rest of its buffer.
+                writer.transport.abort()
 
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         if len(self._idle) >= MAX_IDLE:
