@@ -14,7 +14,7 @@ until the import is done, because its tasks aren't in the new state yet.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from itertools import islice
 
 import msgspec
@@ -156,7 +156,7 @@ class ClusterMerge:
             if self._local_node.has_registered and (into := await self._accept_invitation(own)):
                 return into
             await self._contact_invited(own, now)
-            await self._contact_missing(own, status.missing, now)
+            await self._contact_missing(own, now)
             return await self._find_better_cluster(own, now)
         if self._leaderless_since is None:
             self._leaderless_since = now
@@ -235,11 +235,15 @@ class ClusterMerge:
             self._contacted_at = now
             await self._discovered.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
 
-    async def _contact_missing(self, own: Membership, missing: Collection[str], now: float) -> None:
-        """Let the leader contact the missing voters. They may have recovered the cluster, and multicast may not work."""
-        if self._replica.is_active_leader and missing and now - self._asked_at >= LEADERLESS_S:
+    async def _contact_missing(self, own: Membership, now: float) -> None:
+        """Let the leader contact all missing members. One may have recovered the cluster, and multicast may not work."""
+        if not self._replica.is_active_leader or now - self._asked_at < LEADERLESS_S:
+            return
+        present = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
+        present.add(self._local_node.member.id)
+        if missing := [address for node, address in own.api_addresses.items() if node not in present]:
             self._asked_at = now
-            await self._discovered.exchange_nodes(own.api_addresses[n] for n in missing if n in own.api_addresses)
+            await self._discovered.exchange_nodes(missing)
 
     async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
         """Look for a better place for a working cluster: its successor, or a larger cluster if this node is alone."""

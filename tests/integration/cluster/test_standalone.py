@@ -13,6 +13,7 @@ import pytest
 from tests.integration.files.steps import delete, gone, rot, stored_on
 from tests.support import nodes, processes
 from tests.support.nodes import Node
+from tests.support.processes import until
 from tests.support.servers import origin, torrent
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
@@ -214,3 +215,26 @@ async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(t
         await shown(nas, alone, "paused")
         await nas.post(f"/tasks/{alone}/resume")
         await shown(nas, alone, "completed")
+
+
+@pytest.mark.slow
+async def test_leader_finds_a_member_without_a_vote_that_has_recovered_the_cluster(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster:
+        nas = await cluster.leader()
+        [laptop] = [node for node in cluster.nodes if node is not nas]
+        at_home = await add(nas, "http://origin.invalid/home", 201, paused=True)
+        await laptop.stop()
+        nas.process.pause()  # A restart would make it ask all members.
+        await laptop.start("--no-mdns")  # Without `--join`, it won't look for the other node.
+        await shown(laptop, at_home, "paused")
+        on_trip = await add(laptop, "http://origin.invalid/trip", 202, paused=True)
+        confirm = {"confirm": (await laptop.get("/cluster"))[1]["id"]}
+
+        async def has_recovered() -> bool:
+            return (await laptop.post("/cluster/recover", confirm))[0] == 200
+
+        await until(has_recovered, "the recovery", timeout=30)
+        nas.process.resume()
+        await cluster.whole()
+        await shown(nas, on_trip, "paused")
+        await shown(laptop, at_home, "paused")
