@@ -4,6 +4,7 @@ Entry point: `service.py`.
 
 Invariants:
 - The command comes from this node's configuration. Names reach it only through its environment.
+- `DOWNLOAD_PATH` holds nothing but the task's files, so the command may move or delete it.
 - Arrivals follow from the state, and not from events, so a snapshot or a merge neither hides nor repeats one.
 - A run is on the disk before it starts. One that a crash interrupts is reported, and not repeated.
 """

@@ -24,7 +24,7 @@ class Arrival(msgspec.Struct, frozen=True):
     task: str
     name: str
     path: str
-    """Its file or folder."""
+    """Its file or folder; empty if its files have no common one. A folder may have other files, too."""
     key: str
     """Identifies this version of its files."""
     files: list[str] = []

@@ -1,14 +1,16 @@
 """Notice arrivals, run the command for one at a time, and record its results in the history."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
+from pathlib import Path, PurePosixPath
 
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
@@ -23,6 +25,7 @@ from ariacluster_node.state.history import MAX_DETAIL_CHARS, MAX_NAME_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.safe_paths import list_tree
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, in_turns, run_all, until_next
@@ -56,10 +59,25 @@ def _key_of(task: Task, result: Result) -> str:
 
 
 def _top_path(task: Task, files: list[str]) -> str:
-    """Return the task's file or folder. The disk may have needed other names than the task has."""
+    """Return the file or folder that has the task's name; empty if its files lie side by side in its `dir`.
+
+    The disk may have needed other names than the task has, so only the depth of that path is known.
+    """
     common = os.path.commonprefix([f"{path}/" for path in files])  # noqa: RUF071 (a partial name is cut off below)
-    depth = (f"{task.spec.dir}/{task.spec.out or '_'}".lstrip("/")).count("/") + 1
-    return "/".join(common.split("/")[:-1][:depth])
+    parts = common.split("/")[:-1]
+    depth = len(PurePosixPath(task.spec.dir, task.spec.out or "_").parts)
+    return "/".join(parts[:depth]) if len(parts) >= depth else ""
+
+
+def _has_only(path: Path, file_count: int) -> bool:
+    """Return whether a file or folder with `file_count` files of a task has nothing else. Blocking."""
+    if path.is_file():
+        return True
+    try:
+        files = (entry for entry in list_tree(path) if not entry.is_dir())
+        return next(islice(files, file_count, None), None) is None
+    except (OSError, Unavailable):  # A task has neither symbolic links nor folders that the node can't read.
+        return False
 
 
 class Arrivals:
@@ -74,6 +92,7 @@ class Arrivals:
         self._listings = listings
         self._clock = clock
         self._queue = RunQueue(settings.data_folder / "arrivals.sqlite")
+        self._list_file = settings.data_folder / "arrived-files"
         self._arrived: dict[str, str] = {}
         self._due: dict[str, Task] = {}
         """Whole tasks, because a client may remove one as soon as it is completed."""
@@ -214,13 +233,35 @@ class Arrivals:
         return False
 
     async def _run_command(self, arrival: Arrival) -> RecordIncident:
-        timeout = self._settings.on_arrival_timeout
+        """Run the command for the task's own file or folder. Otherwise run it for each file, and report the first failure."""
         try:
-            if (variables := await finish_in_thread(self._prepare, arrival)) is None:
+            file_count = await finish_in_thread(self._write_list, self._queue.files_of(arrival))
+            if not file_count:
                 return self._report(arrival, "arrival.gone")
-            status, output = await run_shell(self._settings.on_arrival, variables, timeout)
+            top = self._settings.download_folder / arrival.path
+            if arrival.path and await finish_in_thread(_has_only, top, file_count):
+                return await self._run_once(arrival, arrival.path, file_count)
+            report = None
+            files = self._queue.files_of(arrival)
+            while path := await finish_in_thread(next, files, ""):
+                is_there = await finish_in_thread(self._write_list, [path])
+                latest = await self._run_once(arrival, path, 1) if is_there else self._report(arrival, "arrival.gone")
+                if report is None or report.kind is Kind.TASK_COMMAND_SUCCEEDED:
+                    report = latest
+            return report or self._report(arrival, "arrival.gone")
         except (OSError, ValueError) as error:
             return self._report(arrival, "arrival.not_started", str(error))
+
+    async def _run_once(self, arrival: Arrival, path: str, file_count: int) -> RecordIncident:
+        variables = {
+            "DOWNLOAD_ID": arrival.task,
+            "DOWNLOAD_NAME": arrival.name,
+            "DOWNLOAD_PATH": str(self._settings.download_folder / path),
+            "DOWNLOAD_FILE_COUNT": str(file_count),
+            "DOWNLOAD_FILE_LIST": str(self._list_file),
+        }
+        timeout = self._settings.on_arrival_timeout
+        status, output = await run_shell(self._settings.on_arrival, variables, timeout)
         log.info("arrival command ended", task=arrival.task, status=status, output=output)
         if status is None:
             return self._report(arrival, "arrival.timeout", output, seconds=timeout)
@@ -228,26 +269,18 @@ class Arrivals:
             return self._report(arrival, "arrival.failed", output, status=status)
         return replace(self._report(arrival, "arrival.succeeded", output), kind=Kind.TASK_COMMAND_SUCCEEDED)
 
-    def _prepare(self, arrival: Arrival) -> dict[str, str] | None:
-        """Write the list of files, which may be too long for a variable, and return the variables. None if a file is gone."""
-        root, listing = self._settings.download_folder, self._settings.data_folder / "arrived-files"
+    def _write_list(self, files: Iterable[str]) -> int:
+        """Write the list of files, which may be too long for a variable. Return their number, or 0 if one is gone."""
+        root = self._settings.download_folder
         file_count = 0
-        with listing.open("wb") as output:
-            for path in map(root.joinpath, self._queue.files_of(arrival)):
+        with self._list_file.open("wb") as output:
+            for path in map(root.joinpath, files):
                 # The paths come from the log, so a member could have named any file.
-                if not path.is_relative_to(root) or ".." in path.parts or not path.exists():
-                    return None
+                if not path.is_relative_to(root) or ".." in path.parts or not path.is_file():
+                    return 0
                 output.write(bytes(path) + b"\0")
                 file_count += 1
-        if not file_count:
-            return None
-        return {
-            "DOWNLOAD_ID": arrival.task,
-            "DOWNLOAD_NAME": arrival.name,
-            "DOWNLOAD_PATH": str(root / arrival.path),
-            "DOWNLOAD_FILE_COUNT": str(file_count),
-            "DOWNLOAD_FILE_LIST": str(listing),
-        }
+        return file_count
 
     def _report(self, arrival: Arrival, code: str, output: str = "", **values: int) -> RecordIncident:
         """Return a failure with as much of the output's end as fits. It has the name, because the task may be removed."""

@@ -106,6 +106,33 @@ async def test_group_runs_once_per_whole_copy_and_again_for_new_files(site: Site
         assert not any("/sub/" in path.read_text() for path in node.data.glob("*.runs"))
 
 
+@pytest.mark.parametrize(
+    ("dir", "names", "expected"),
+    [
+        ("", "a b", ["a 1 data", "b 1 data"]),
+        ("films", "a b", ["films/a 1 data", "films/b 1 data"]),
+        ("", "own/a own/b", ["own 2 datadata"]),
+    ],
+)
+async def test_files_without_their_own_folder_get_one_run_each(
+    site: Site, dir: str, names: str, expected: list[str]
+) -> None:
+    node, document = site.cluster.nodes[0], f"{secrets.token_hex(4)}.meta4"
+    files = "".join(f'<file name="{name}"><url>file?{name}</url></file>' for name in names.split())
+    (site.served / document).write_text(f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>')
+    task = await site.add(node, url=f"{site.url}/{document}", out=None, dir=dir)
+    assert await site.all_runs(node, task) == expected
+
+
+async def test_group_in_a_folder_with_other_files_gets_one_run_for_each_file(site: Site) -> None:
+    node = site.cluster.nodes[0]
+    await site.add(node, "other", dir="mixed")
+    body = {"name": "mixed", "text": f"{site.url}/file", "defaults": {"node": node.name, "deliver_to": node.name}}
+    group = (await node.post("/groups", body))[1]["task"]["id"]
+    await wait_for_runs(node, group)
+    assert await site.all_runs(node, group) == ["mixed/file 1 data"]
+
+
 async def test_history_has_status_and_end_of_output_but_not_the_command(site: Site) -> None:
     node = site.cluster.nodes[0]
     [report] = await reports(node, await site.add(node, "fails"))
