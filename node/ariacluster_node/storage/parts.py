@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.domain.file_names import portable_name
 from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
 from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile, NewFile
@@ -193,7 +194,7 @@ class PartPublisher:
             if permissions := prepare(file.row.path.rpartition("/")[0], True):
                 permissions.apply(Path(file.source))
             target = f"{self._root}/{file.row.path}"
-            if not _move(file, target):
+            if not rename_or_copy(Path(file.source), Path(target), functools.partial(_move, file.row, target)):
                 # Another node of this folder may have published the same file since the plan.
                 if not (row := self._plan(head, file, None)).fingerprint:
                     raise Unavailable(OTHER_CONTENT, path=row.path)
@@ -252,15 +253,15 @@ def _sync_all(paths: Iterable[str]) -> None:
         sync_path(path)
 
 
-def _move(file: _Staged, target: str) -> bool:
+def _move(row: ManifestFile, target: str, source: Path) -> bool:
     """Move the file, unless another one than it `replaces` has its name."""
     with suppress(FileNotFoundError):
-        if file.row.replaces and fingerprint_of(os.lstat(target)) == file.row.replaces:
-            os.replace(file.source, target)
+        if row.replaces and fingerprint_of(os.lstat(target)) == row.replaces:
+            os.replace(source, target)
             return True
     try:
-        os.link(file.source, target, follow_symlinks=False)
+        os.link(source, target, follow_symlinks=False)
     except OSError:
-        return move_to_free_name(Path(file.source), Path(target), reserved=False)
-    os.unlink(file.source)
+        return move_to_free_name(source, Path(target), reserved=False)
+    os.unlink(source)
     return True

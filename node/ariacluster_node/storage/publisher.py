@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
 from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
+from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable, unavailable
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Move, Owner, without_claims
@@ -181,11 +182,7 @@ class Publisher:
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
                 if permissions:
                     permissions.apply(source)
-                ctimes = _ctimes_in_tree(source, move, files)
-                has_replaced = bool(move.replaces) and self._overwrite(source, move)
-                while not has_replaced and not move_to_free_name(
-                    source, self._root / moves[index].target, reserved=is_retry
-                ):
+                while (ctimes := self._put(source, moves[index], files, is_retry)) is None:
                     is_retry, taken = False, moves[index].target
                     target = self.free_path(move.wanted, set(), manifest.naming)
                     for number in move.staged:
@@ -196,13 +193,23 @@ class Publisher:
                 claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
                 for number in move.staged:
                     files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number))
-        except (OSError, Unavailable) as error:
+        except (OSError, Unavailable):
             with suppress(OSError, Unavailable):
-                if isinstance(error, OSError) and error.errno == errno.EXDEV:
-                    self._folder.add_disk(manifest.dir)  # it may have its own quota; the next try copies the files
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
             raise
         return replace(manifest, files=tuple(files), moves=())
+
+    def _put(self, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool) -> dict[int, int] | None:
+        """Give a file or folder its target's name, and return `_ctimes_in_tree`. Return None if the name is taken."""
+        target = self._root / move.target
+        ctimes: dict[int, int] = {}
+
+        def rename(path: Path) -> bool:
+            ctimes.update(_ctimes_in_tree(path, move, files))
+            has_replaced = bool(move.replaces) and self._overwrite(path, move)
+            return has_replaced or move_to_free_name(path, target, reserved=is_retry)
+
+        return ctimes if rename_or_copy(source, target, rename) else None
 
     def _is_available(self, path: str, manifest: Manifest, reserved: set[str]) -> bool:
         """Return whether a file of the manifest can get exactly this path."""

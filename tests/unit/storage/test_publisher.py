@@ -3,6 +3,8 @@
 import errno
 import os
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -370,3 +372,29 @@ async def test_files_can_seed_until_the_user_has_deleted_all(
     assert await folders.seed_folder(A) == data
     (root / "d/b").unlink()
     assert await folders.seed_folder(A) is None
+
+
+@pytest.mark.parametrize("seeding", [False, True])
+async def test_files_arrive_at_once_if_a_pool_refuses_to_rename_them(
+    nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch, seeding: bool
+) -> None:
+    folders = await opened(nodes.start(root))
+    refuse_renames_out_of_staging(monkeypatch)
+    receipts = await folders.publish_all([request._replace(seeding=seeding) for request in ALL])
+    await receive(folders, FILES)
+    expected = {"media/f.bin": b"a", "media/album/1": b"1", "media/f.1.bin": b"bb", "g.bin": b"ccc"}
+    assert below(root) == expected | FILES
+    assert list(root.rglob(".ariacluster-*")) == []
+    for receipt in receipts:
+        assert isinstance(receipt, Receipt)
+        assert await faults(folders, receipt.result.manifest) == {}
+
+
+def refuse_renames_out_of_staging(monkeypatch: pytest.MonkeyPatch) -> None:
+    def move(real: Callable[..., None], source: Path, target: Path, **options: Any) -> None:
+        if ".ariacluster" in Path(source).parts and ".ariacluster" not in Path(target).parts:
+            raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
+        real(source, target, **options)
+
+    for name in ("link", "rename", "replace"):
+        monkeypatch.setattr(os, name, partial(move, getattr(os, name)))

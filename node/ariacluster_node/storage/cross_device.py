@@ -1,0 +1,72 @@
+"""Move files where a rename fails with EXDEV although both folders seem to be on one disk. Blocking.
+
+A pool such as mergerfs refuses it if the folders are on different drives, and so do XFS and ext4 between two project quotas.
+"""
+
+import errno
+import hashlib
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from ariacluster.domain.file_names import STAGING
+from ariacluster_node.storage.safe_paths import list_tree, remove, sync_path
+
+
+def rename_or_copy(source: Path, target: Path, rename: Callable[[Path], bool]) -> bool:
+    """Move a file or folder with `rename`, which returns whether it has given a path the name `target`.
+
+    After EXDEV, rename a hidden copy beside the target instead, so that it still appears at once. Raises `OSError`.
+    """
+    try:
+        return rename(source)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+    # The name is the same for each try, so the next one removes what a crash has left.
+    name = f"{STAGING}-{hashlib.blake2b(bytes(source), digest_size=8).hexdigest()}"
+    copy, spent = target.with_name(name), source.with_name(name)
+    try:
+        remove(copy)
+        _copy(source, copy)
+        if not rename(copy):
+            return False
+    finally:
+        remove(copy)
+    sync_path(target.parent)
+    # A crash must not leave a part of the source, which the next try would publish.
+    os.rename(source, spent)
+    remove(spent)
+    return True
+
+
+def can_rename(staging: Path, folder: Path) -> bool:
+    """Return whether files can be renamed from one folder into the other. A pool only tells for a file that exists."""
+    name = f"{STAGING}-{os.urandom(8).hex()}"
+    try:
+        (staging / name).touch()
+        os.rename(staging / name, folder / name)
+    except OSError as error:
+        return error.errno != errno.EXDEV
+    finally:
+        for place in (staging, folder):
+            with suppress(OSError):
+                (place / name).unlink()
+    return True
+
+
+def _copy(source: Path, copy: Path) -> None:
+    """Copy and sync a file or folder, with its times and extended attributes."""
+    below = list(map(Path, list_tree(source))) if source.is_dir() else []
+    copies = {path: copy / path.relative_to(source) for path in (source, *below)}
+    for old, new in copies.items():
+        if old.is_dir():
+            new.mkdir()
+        else:
+            shutil.copyfile(old, new)
+    for old, new in copies.items():
+        with suppress(PermissionError):  # Some shares have no permissions. The times are set before them.
+            shutil.copystat(old, new)
+        sync_path(new)
