@@ -15,6 +15,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
+from ariacluster.messages import to_text
 from ariacluster.node_settings import Settings
 from ariacluster.protocol.allowed_networks import Admission, is_this_machine, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
@@ -146,7 +147,7 @@ class Node:
         problem = await self._storage.problem()
         if problem and not problem.startswith(FOLDER_FULL) and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
-            raise StartFailed(f"{problem} {advice}", field="dir")
+            raise StartFailed(f"{to_text(problem)} {advice}", field="dir")
 
     def _open_sockets(self) -> None:
         self._api_sockets = [

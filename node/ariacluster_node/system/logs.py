@@ -16,6 +16,7 @@ from structlog.tracebacks import ExceptionDictTransformer
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.messages import to_text
 
 QUIET = ("aiohttp.access", "zeroconf", "asyncio", "pysyncobj")
 """Libraries of which only warnings and errors are logged."""
@@ -56,7 +57,7 @@ def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
     ]
     if form == "terminal":
         add_fields[2:] = [structlog.processors.TimeStamper(fmt="%H:%M:%S", utc=False)]
-    render = _renderers(form)
+    render = [_spell_out_reason, *_renderers(form)]
     structlog.configure(
         processors=[*add_fields, *render, _hide_secrets],
         wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
@@ -128,6 +129,13 @@ def _add_node_names(_logger: WrappedLogger, _method: str, event: EventDict) -> E
             node_id = event.get(key)
             if isinstance(node_id, str) and (name := name_of(node_id)) != node_id:
                 event[key], event[f"{key}_id"] = name, node_id
+    return event
+
+
+def _spell_out_reason(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
+    """Log a reason as a sentence, also if it has come as the code of a message."""
+    if isinstance(reason := event.get("reason"), str):
+        event["reason"] = to_text(reason)
     return event
 
 
