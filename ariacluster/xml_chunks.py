@@ -6,14 +6,19 @@ from xml.parsers import expat
 CHUNK_BYTES = 128 * 1024
 
 MAX_TAG_BYTES = 4 * CHUNK_BYTES
-"""Limit of a tag, comment or declaration. Text may be longer."""
+"""Limit of a tag or declaration. Text and comments may be longer."""
 
 
 def parse_in_chunks(parser: expat.XMLParserType, data: bytes) -> bool:
     """Parse a whole document. Stop and return False at a tag that is too long. Raises the errors of the parser."""
-    for start in range(0, len(data), CHUNK_BYTES):
-        if start - parser.CurrentByteIndex > MAX_TAG_BYTES:
-            return False
-        parser.Parse(data[start : start + CHUNK_BYTES], False)
+    start = 0
+    while start < len(data):
+        stop, unfinished = start + CHUNK_BYTES, parser.CurrentByteIndex
+        if start - unfinished > MAX_TAG_BYTES:
+            if not data.startswith(b"<!--", unfinished) or (end := data.find(b"-->", unfinished + 4) + 3) <= start:
+                return False
+            stop = end  # The parser would read the comment from its start again for each chunk.
+        parser.Parse(data[start:stop], False)
+        start = stop
     parser.Parse(b"", True)
     return True

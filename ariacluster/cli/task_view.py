@@ -259,7 +259,9 @@ def next_steps(task: TaskResource) -> list[str]:
         return [f"if you trust this host: ariacluster task trust {task.id} {hosts} --user NAME"]
     steps = [f"add a new link: ariacluster task relink {task.id} URL"] if task.needs_link else []
     if task.needs_login:
-        steps.insert(0, f"log in: ariacluster task trust {shlex.join([task.id, *task.hosts_to_trust])} --user NAME")
+        # A site with a login page doesn't take a password from the request.
+        login = "--header 'Cookie: NAME=VALUE'" if task.can_keep else "--user NAME"
+        steps.insert(0, f"log in: ariacluster task trust {shlex.join([task.id, *task.hosts_to_trust])} {login}")
     if task.is_folder_link:
         steps = [f"download the folder: ariacluster add --recursive {shlex.join(task.urls[:1])}"]
     return [*steps, f"or keep it anyway: ariacluster task keep {task.id}"] if task.can_keep else steps

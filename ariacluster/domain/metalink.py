@@ -47,6 +47,8 @@ ASSUMED_BYTES = 1_000_000_000
 DEFAULT_PRIORITY = 999_999
 """Priority of a link without one (RFC 5854, section 4.2.16.1)."""
 
+_SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*+:")
+
 
 class MetalinkFile(NamedTuple):
     """A file of a Metalink.
@@ -109,6 +111,8 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
         links = links_for(file._replace(name=name))
         for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
             link.text = links.get((link.text or "").strip(), link.text)
+            if link.tag == f"{{{V3}}}url" and "type" not in link.attrib:  # It is optional, but aria2 skips such a link.
+                link.set("type", (link.text or "").strip().partition(":")[0].lower())
         if file.checksum:
             # aria2 silently ignores a hash in another spelling or place, so it gets the checksum as it expects it.
             space, (kind, _, digest) = element.tag.removesuffix("file"), file.checksum.partition("=")
@@ -117,9 +121,10 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
     return ElementTree.tostring(root, encoding="unicode").encode()
 
 
-def with_base_uri(data: bytes, options: Mapping[str, str]) -> bytes:
-    """Return the Metalink with its relative links resolved against the option `metalink-base-uri`. Raises `InvalidInput`."""
-    if not (base := options.get("metalink-base-uri")):
+def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") -> bytes:
+    """Return the Metalink with its relative links resolved against the option `metalink-base-uri`, or else the `address` that
+    it has come from. Raises `InvalidInput`."""
+    if not (base := options.get("metalink-base-uri") or address):
         return data
     from xml.etree import ElementTree
 
@@ -127,11 +132,13 @@ def with_base_uri(data: bytes, options: Mapping[str, str]) -> bytes:
         _Limits(data).check()
         root = ElementTree.fromstring(data)
         links = (*root.iterfind(".//{*}url"), *root.iterfind(".//{*}metaurl"))
-        if len(links) * len(base) > MAX_EXPANSION:
+        relative = [link for link in links if (text := (link.text or "").strip()) and not _SCHEME.match(text)]
+        if not relative:
+            return data
+        if len(relative) * len(base) > MAX_EXPANSION:
             raise _invalid("metalink.nested")
-        for link in links:
-            if (text := (link.text or "").strip()) and text.partition(":")[0].lower() not in SCHEMES:
-                link.text = urljoin(base, text)
+        for link in relative:
+            link.text = urljoin(base, (link.text or "").strip())
         resolved = ElementTree.tostring(root, encoding="unicode").encode()
     except (expat.ExpatError, ElementTree.ParseError, LookupError, ValueError, RecursionError):
         return data  # `read_metalink` gives the reason
@@ -159,7 +166,7 @@ class _Limits:
         parser.SkippedEntityHandler = self.refuse
         parser.StartElementHandler = self.element
         if not parse_in_chunks(parser, self._data):
-            raise _invalid("metalink.entities" if self.has_doctype else "metalink.nested")
+            raise _invalid("metalink.entities" if self.has_doctype else "metalink.long_tag")
 
     def doctype(self, *_: object) -> None:
         self.has_doctype = True

@@ -50,10 +50,10 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     """See `Torrent`."""
 
 
-def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
-    """Read a document. Raises `InvalidInput` if it can't be used. Call this in a thread."""
+def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "") -> DocumentFile:
+    """Read a document. `address`: its link, if any. Raises `InvalidInput` if it can't be used. Call this in a thread."""
     if kind != "torrent":
-        data = with_base_uri(data, options)
+        data = with_base_uri(data, options, address)
         listed = read_metalink(data).files
         names = [file.name for file in listed]
         paths = portable_paths(names, staging_name)

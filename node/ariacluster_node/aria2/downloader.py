@@ -467,7 +467,14 @@ class Aria2Downloader:
         if job.document is None and gateway.files:
             file = gateway.files[0]
             total = download.total or file.omitted_length
-            download = replace(download, total=total, validator=file.validator, page=file.page, is_index=file.is_index)
+            download = replace(
+                download,
+                total=total,
+                validator=file.validator,
+                page=file.page,
+                is_index=file.is_index,
+                obstacle=file.obstacle,
+            )
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
             return replace(
@@ -514,7 +521,8 @@ class Aria2Downloader:
             for running in ended:
                 job = running.job
                 members = await member_files(self._supervisor.rpc, found[job.gid], job) if job.is_metalink else {}
-                jobs.append(Ended(job, members.keys(), running.plain_file))
+                addresses = {file.name: file.address for file in running.gateway.files}
+                jobs.append(Ended(job, members.keys(), running.plain_file, addresses))
             for running, result in zip(ended, await asyncio.to_thread(check_completed, jobs), strict=True):
                 gid = running.job.gid
                 if isinstance(result, Aria2Job):
@@ -527,6 +535,8 @@ class Aria2Downloader:
                     running.fetched = result
                     downloads[gid] = self._folded(gid, found[gid])
                 else:
+                    if result and not running.job.document:
+                        await _look_for_obstacle(running.gateway, running.job.folder / result[0].path)
                     running.files, running.is_dry = result, not result
                     downloads[gid] = self._folded(gid, found[gid])
         return downloads
@@ -567,6 +577,12 @@ class Aria2Downloader:
     def _notify(self) -> None:
         for callback in self._callbacks:
             asyncio.get_running_loop().call_soon(callback)
+
+
+async def _look_for_obstacle(gateway: GatewayDownload, path: Path) -> None:
+    for file in gateway.files:
+        if file.html_link:
+            await asyncio.to_thread(file.inspect_page, path)
 
 
 async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:

@@ -11,6 +11,7 @@ from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.gateway.interface import Reserve
+from ariacluster_node.gateway.login_pages import Obstacle
 from ariacluster_node.storage.interface import StagedFile
 
 
@@ -49,6 +50,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     uploaded: int = 0
     seeders: int = 0
     page: str = ""
+    obstacle: Obstacle | None = None
+    """Set if that page asks for a login or a confirmation."""
     is_index: bool = False
     """The file is the index page of a folder."""
     validator: str = ""

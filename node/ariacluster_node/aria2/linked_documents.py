@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from ariacluster.credential_detection import redact_tracker
+from ariacluster.credential_detection import is_trusted, redact_tracker, with_login, without_login
 from ariacluster.domain.checksums import for_aria2
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
@@ -57,6 +57,8 @@ class Ended(NamedTuple):
     job: Aria2Job
     members: Collection[str] = ()
     plain: StagedFile | None = None
+    addresses: Mapping[str, str] = {}
+    """The address that each file has come from, by its name."""
 
 
 Verdict = Fault | Aria2Job | FetchedDocument | tuple[StagedFile, ...]
@@ -75,7 +77,7 @@ def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
     return results
 
 
-def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> Verdict:
+def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, addresses: Mapping[str, str]) -> Verdict:
     if job.is_set("dry-run"):
         return ()
     try:
@@ -83,7 +85,7 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) ->
             return _follow_magnet(job)
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
         name, own_name = _new_file(found), job.out or (plain.name if plain else "")
-        followed = _follow_document(job, job.folder / name, own_name or name) if name else None
+        followed = _follow_document(job, job.folder / name, own_name or name, addresses) if name else None
         if isinstance(followed, Aria2Job | FetchedDocument):
             return followed
         if job.linked_document and job.document is None and (followed or not name or _is_message(job.folder / name)):
@@ -171,7 +173,9 @@ def fault_of_empty(job: Aria2Job) -> Fault:
     return Fault(BAD_METALINK, "failure.empty_metalink")
 
 
-def _follow_document(job: Aria2Job, path: Path, name: str) -> Fault | Aria2Job | FetchedDocument | None:
+def _follow_document(
+    job: Aria2Job, path: Path, name: str, addresses: Mapping[str, str]
+) -> Fault | Aria2Job | FetchedDocument | None:
     """Return the document that `job` has downloaded as `name`, or the job for it, and remove that file. Return None for
     other files."""
     is_metalink = path.name.lower().endswith(METALINKS)
@@ -191,13 +195,27 @@ def _follow_document(job: Aria2Job, path: Path, name: str) -> Fault | Aria2Job |
             raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT)
         if job.depth >= MAX_CHAIN:
             raise InvalidInput("metalink.invalid", reason=message("metalink.chain", most=MAX_CHAIN))
-        document = file_of(kind, decompress(kind, data), job.options)
+        # The document may be stored, so its links must not inherit the secrets of this one.
+        address = without_login(addresses.get(path.name) or next(iter(job.urls), "")).partition("?")[0]
+        document = file_of(kind, decompress(kind, data), job.options, address)
     except (InvalidInput, PayloadTooLarge) as error:
         return Fault(BAD_METALINK if is_metalink else BAD_TORRENT, error.message) if is_named else None
     path.unlink()
     if not is_metalink or (job.is_set("pause-metadata") and not (job.document or job.linked_document)):
         return FetchedDocument(document, FileEntry(name[:MAX_NAME_CHARS], len(data)))
-    return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1)
+    redirects = {**_with_logins(document.links, job.urls), **job.redirects}
+    return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1, redirects=redirects)
+
+
+def _with_logins(links: Sequence[str], sources: Sequence[str]) -> dict[str, str]:
+    """Give the login of a Metalink's own link to its `links` to the same server. Return the new links by the old ones."""
+    return {
+        link: with_login(link, login)
+        for source in sources
+        if (login := split(source).login)
+        for link in links
+        if split(link).login is None and is_trusted(link, [source])
+    }
 
 
 def _new_file(found: Mapping[str, bool]) -> str | None:

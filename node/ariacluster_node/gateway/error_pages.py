@@ -136,6 +136,19 @@ def summary_of(head: bytes, media_type: str) -> str:
     return sentence or media_type or "…"
 
 
+def text_of(page: str) -> str:
+    """Return the words of a page without its tags, scripts and styles."""
+    return " ".join(_MARKUP.sub(" ", page).split())
+
+
+def decode_page(data: bytes) -> str:
+    """Return the source of a page; empty if it is a file that its server has only labeled as HTML."""
+    data = _as_utf8(data, "text/html")
+    head = data[:MESSAGE_BYTES]
+    is_html = _SOME_HTML.search(head) and not _FILE_CONTENT.search(head)
+    return data.decode(errors="replace") if is_html else ""
+
+
 def _as_utf8(head: bytes, media_type: str) -> bytes:
     is_wide = media_type in HTML and head.startswith((b"\xff\xfe<\0", b"\xfe\xff\0<"))
     return head.decode("utf-16", errors="replace").encode() if is_wide else head

@@ -17,7 +17,7 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.retry import GOT_INDEX, LOCAL_SERVER, WHOLE_PAGE, details_of, max_attempts
+from ariacluster_node.state.retry import GOT_INDEX, GOT_LOGIN_PAGE, LOCAL_SERVER, WHOLE_PAGE, details_of, max_attempts
 from ariacluster_node.system.status_report import NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
@@ -137,7 +137,8 @@ def _is_folder_link(task: Task) -> bool:
 
 def _needs_login(task: Task) -> bool:
     text = last.message if (last := _final_failure(task)) else ""
-    return details_of(text).get("error", text) in ("failure.login", "failure.ftp_login")
+    is_refused = details_of(text).get("error", text) in ("failure.login", "failure.ftp_login")
+    return is_refused or text.startswith(GOT_LOGIN_PAGE)
 
 
 def _login_host(task: Task) -> str | None:

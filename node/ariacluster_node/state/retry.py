@@ -90,6 +90,9 @@ WRONG_SIZE = 112
 GOT_INDEX = "failure.folder_link"
 """Message code for `WHOLE_PAGE` if the page is the index of a folder."""
 
+GOT_LOGIN_PAGE = "failure.login_page"
+"""Message code for `WHOLE_PAGE` if the page asks for a login."""
+
 CRASHED_ARIA2 = "failure.crashes"
 """Message code of an attempt that crashed aria2. Its error code is 0, like that of all other faults of a node."""
 

@@ -12,6 +12,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.gateway.login_pages import Obstacle
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, Withdraw
 from ariacluster_node.state.file_locations import differing_paths
@@ -53,7 +54,7 @@ def aria2_crashed(task: Task, crashes: int) -> Fail:
     return attempt_failed(task, 0, message(retry.CRASHED_ARIA2, n=crashes), at_fault=True)
 
 
-def page_message(task: Task, title: str, is_index: bool) -> str:
+def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | None = None) -> str:
     """Return why a complete download is not published, or nothing. `title`: of the error page that it seems to be."""
     spec = task.spec
     if spec.options.get(KEEP_PAGE) == "true":
@@ -62,6 +63,10 @@ def page_message(task: Task, title: str, is_index: bool) -> str:
     names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
     if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
         return retry.GOT_INDEX
+    if obstacle is Obstacle.LOGIN:
+        return message(retry.GOT_LOGIN_PAGE, name=name_of(task), text=title)
+    if obstacle is Obstacle.CONFIRMATION:
+        return message("failure.confirmation_page", name=name_of(task), text=title)
     return title and message("failure.web_page", name=name_of(task), text=title)
 
 

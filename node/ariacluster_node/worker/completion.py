@@ -147,7 +147,7 @@ class Completion:
     def _objection(self, task: Task) -> str:
         """Return a message if the download seems to be a page that the user doesn't want; empty if it may be published."""
         download = self._aria2.downloads.get(task.id)
-        return page_message(task, download.page, download.is_index) if download else ""
+        return page_message(task, download.page, download.is_index, download.obstacle) if download else ""
 
     async def _reject_page(self, task: Task) -> list[Command]:
         """Fail the attempt, but leave its file as the complete download of the task with `keep-page`. If the user sets that

@@ -18,6 +18,7 @@ from tests.support.servers import ftp, sftp
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.login import PASSWORD, USER, archive_of
 from tests.support.servers.origin import Origin, serving
+from tests.support.servers.scripted import Request, Response, redirect, scripted
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
 
@@ -219,3 +220,18 @@ async def test_waiting_tasks_name_the_host_at_fault(cluster: Cluster, origin: Or
             assert host in reason and not reason.startswith((f"{own} cannot", f"{own} asked")), reason
         for task in (*tried, untried["id"]):
             await node.call("DELETE", f"/tasks/{task}")
+
+
+async def test_login_page_behind_a_link_without_an_extension_needs_a_login(cluster: Cluster) -> None:
+    def answer(request: Request) -> Response:
+        if request.path == "/login":
+            return Response(200, {"Content-Type": "text/html"}, PAGE)
+        return Response(body=b"model") if "session=1" in request.cookies else redirect(f"/login?to={request.path}")
+
+    async with scripted(answer) as server:
+        model, page = [await taken_for_page(cluster, f"{server.url}/models/{number}") for number in (1, 2)]
+        assert (model["needs_login"], model["reason_code"]) == (True, "failure.login_page")
+        assert "--header 'Cookie: NAME=VALUE'" in (await cli(cluster, "task", "show", model["id"])).out
+        path = await result_after(cluster, model["id"], "trust", {"hosts": [], "headers": ["Cookie: session=1"]})
+        assert await asyncio.to_thread(path.read_bytes) == b"model"
+        assert await asyncio.to_thread((await result_after(cluster, page["id"], "keep")).read_bytes) == PAGE

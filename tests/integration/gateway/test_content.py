@@ -531,3 +531,27 @@ async def test_attached_web_page_is_kept_under_the_name_from_the_server(node: No
     async with scripted(lambda request: file(request, PAGE, headers)) as server:
         task = await assert_downloads(node, f"{server.url}/app.apk", PAGE)
     assert task["files"][0]["path"].endswith("/scan-report.html")
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        '<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="a.bin">{}</file></metalink>',
+        '<metalink xmlns="http://www.metalinker.org/" version="3.0"><files><file name="a.bin"><resources>{}</resources></file>'
+        "</files></metalink>",
+    ],
+    ids=["version 4", "version 3"],
+)
+async def test_relative_link_of_a_metalink_starts_at_its_last_address(node: Node, template: str) -> None:
+    def answer(request: Request) -> Response:
+        if "Authorization" not in request.headers:
+            return Response(401, {"WWW-Authenticate": "Basic"})
+        responses = {
+            "/latest": redirect("/2/list/a.meta4?from=/a/b"),
+            "/2/list/a.meta4": Response(body=template.format(f"<!--{'-x' * 400_000}--><url>../a.bin</url>").encode()),
+            "/2/a.bin": file(request, SMALL),
+        }
+        return responses.get(request.path, Response(404))
+
+    async with scripted(answer) as server:
+        await assert_downloads(node, f"http://ann:secret@{server.address}/latest")

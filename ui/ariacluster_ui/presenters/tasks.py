@@ -326,7 +326,8 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
     if task.group:
         return _group_advice(task)
     if task.needs_login:
-        return {"text": "task.advice.log_in", "actions": ["log_in", "relink"]}
+        actions = ["log_in", "relink", "keep"] if task.can_keep else ["log_in", "relink"]
+        return {"text": "task.advice.log_in", "actions": actions}
     if task.can_keep:
         return {"text": "task.advice.keep", "actions": ["relink", "keep"]}
     if task.needs_link:
