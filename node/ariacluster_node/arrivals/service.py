@@ -239,7 +239,7 @@ class Arrivals:
             if not file_count:
                 return self._report(arrival, "arrival.gone")
             top = self._settings.download_folder / arrival.path
-            if arrival.path and await finish_in_thread(_has_only, top, file_count):
+            if arrival.path != "" and await finish_in_thread(_has_only, top, file_count):
                 return await self._run_once(arrival, arrival.path, file_count)
             report = None
             files = self._queue.files_of(arrival)
