@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,12 +29,15 @@ from ariacluster_node.aria2.interface import (
     Job,
 )
 from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, fault_of_empty
+from ariacluster_node.aria2.login_pages import Obstacle, find_obstacle
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
+from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
@@ -98,6 +102,7 @@ class _Running:
     files: tuple[StagedFile, ...] = ()
     fetched: FetchedDocument | None = None
     is_dry: bool = False
+    obstacle: Obstacle | None = None
 
     @property
     def plain_file(self) -> StagedFile | None:
@@ -473,7 +478,7 @@ class Aria2Downloader:
                 validator=file.validator,
                 page=file.page,
                 is_index=file.is_index,
-                obstacle=file.obstacle,
+                obstacle=running.obstacle,
             )
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
@@ -535,8 +540,9 @@ class Aria2Downloader:
                     running.fetched = result
                     downloads[gid] = self._folded(gid, found[gid])
                 else:
-                    if result and not running.job.document:
-                        await _look_for_obstacle(running.gateway, running.job.folder / result[0].path)
+                    if result and running.plain_file and (file := running.gateway.files[0]).html_link:
+                        path = running.job.folder / result[0].path
+                        running.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
                     running.files, running.is_dry = result, not result
                     downloads[gid] = self._folded(gid, found[gid])
         return downloads
@@ -579,10 +585,13 @@ class Aria2Downloader:
             asyncio.get_running_loop().call_soon(callback)
 
 
-async def _look_for_obstacle(gateway: GatewayDownload, path: Path) -> None:
-    for file in gateway.files:
-        if file.html_link:
-            await asyncio.to_thread(file.inspect_page, path)
+def _inspect_page(file: RemoteFile, path: Path) -> tuple[Obstacle | None, str]:
+    """Return what a downloaded page asks for, and its title if it asks for anything. Blocking."""
+    with suppress(OSError), path.open("rb") as opened:  # Publishing reports a file that can't be read.
+        data = opened.read(error_pages.PAGE_BYTES)
+        if (page := error_pages.decode_page(data)) and (obstacle := find_obstacle(file.html_link, file.address, page)):
+            return obstacle, error_pages.summary_of(data, "text/html")
+    return None, file.page
 
 
 async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:

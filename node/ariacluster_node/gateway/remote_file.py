@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
-from pathlib import Path
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -27,7 +26,6 @@ from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
-from ariacluster_node.gateway.login_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
 from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, name_of_server
 from ariacluster_node.gateway.version_record import VersionRecord, Versions, key_of
@@ -181,9 +179,7 @@ class RemoteFile:
         self.address = ""
         """The address that has answered last, after redirects."""
         self.html_link = ""
-        """The link, if it has sent HTML that may be a login page. Only the whole page can tell; see `inspect_page`."""
-        self.obstacle: Obstacle | None = None
-        """Set by `inspect_page`."""
+        """The link, if it has sent HTML that may be a login page. Only the whole page can tell."""
         self.change: GatewayError | None = None
         self.is_in_doubt = self.is_index = False
         self.is_chunked = False
@@ -524,15 +520,6 @@ class RemoteFile:
         )
         if is_html and not (first or is_named or self._spec.listed):
             self.html_link = mirror.link
-
-    def inspect_page(self, path: Path) -> None:
-        """Set `obstacle` and `page` if the finished download of `html_link` asks for a login or a confirmation. Blocking."""
-        with suppress(OSError), path.open("rb") as file:  # Publishing reports a file that can't be read.
-            data = file.read(error_pages.PAGE_BYTES)
-            if page := error_pages.decode_page(data):
-                self.obstacle = find_obstacle(self.html_link, self.address, page)
-            if self.obstacle:
-                self.page = error_pages.summary_of(data, "text/html")
 
     def _got_page(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)

@@ -42,21 +42,6 @@ def rename_or_copy(source: Path, target: Path, rename: Callable[[Path], bool]) -
     return True
 
 
-def can_rename(staging: Path, folder: Path) -> bool:
-    """Return whether files can be renamed from one folder into the other. A pool only tells for a file that exists."""
-    name = f"{STAGING}-{os.urandom(8).hex()}"
-    try:
-        (staging / name).touch()
-        os.rename(staging / name, folder / name)
-    except OSError as error:
-        return error.errno != errno.EXDEV
-    finally:
-        for place in (staging, folder):
-            with suppress(OSError):
-                (place / name).unlink()
-    return True
-
-
 def _copy(source: Path, copy: Path) -> None:
     """Copy and sync a file or folder, with its times and extended attributes."""
     below = list(map(Path, list_tree(source))) if source.is_dir() else []

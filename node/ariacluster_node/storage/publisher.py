@@ -42,6 +42,9 @@ _NO_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.E
 _BAD_NAME = {errno.EINVAL, errno.ENOENT, errno.EILSEQ}
 """Errors of file systems that refuse a name."""
 
+MAX_QUICK_COPY_BYTES = 100_000_000
+"""A hard disk copies this much in about a second."""
+
 MADE_FOR_GROUP = "group"
 """The owner of folders that were created for the files of a group."""
 
@@ -182,7 +185,7 @@ class Publisher:
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
                 if permissions:
                     permissions.apply(source)
-                while (ctimes := self._put(source, moves[index], files, is_retry)) is None:
+                while (ctimes := self._put(manifest.dir, source, moves[index], files, is_retry)) is None:
                     is_retry, taken = False, moves[index].target
                     target = self.free_path(move.wanted, set(), manifest.naming)
                     for number in move.staged:
@@ -199,12 +202,19 @@ class Publisher:
             raise
         return replace(manifest, files=tuple(files), moves=())
 
-    def _put(self, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool) -> dict[int, int] | None:
+    def _put(
+        self, dir: str, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool
+    ) -> dict[int, int] | None:
         """Give a file or folder its target's name, and return `_ctimes_in_tree`. Return None if the name is taken."""
         target = self._root / move.target
         ctimes: dict[int, int] = {}
 
         def rename(path: Path) -> bool:
+            is_copy = path != source
+            if is_copy and sum(files[number - 1].size for number in move.staged) > MAX_QUICK_COPY_BYTES:
+                # Other downloads have waited for this copy. Those to a known disk are made in the background.
+                with suppress(OSError):
+                    self._folder.add_disk(dir)
             ctimes.update(_ctimes_in_tree(path, move, files))
             has_replaced = bool(move.replaces) and self._overwrite(path, move)
             return has_replaced or move_to_free_name(path, target, reserved=is_retry)
