@@ -11,8 +11,7 @@ from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.login_pages import Obstacle
-from ariacluster_node.gateway.interface import Reserve
-from ariacluster_node.storage.interface import StagedFile
+from ariacluster_node.storage.interface import Reserve, StagedFile
 
 
 class FetchedDocument(NamedTuple):

@@ -17,7 +17,6 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.interface import Reserve
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
@@ -26,6 +25,7 @@ from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
+from ariacluster_node.storage.interface import Reserve
 from ariacluster_node.system.concurrency import Throttle
 
 DOMAIN = ".invalid"

@@ -1,16 +1,12 @@
 """The interface through which the node fetches the small files of a group itself, without aria2."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple, Protocol
 
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.system.concurrency import Throttle
-
-Reserve = Callable[[int, bool], Awaitable[None]]
-"""Reserves disk space for a download. Gets the bytes that its files take at least, and whether the server has announced
-them. Raises `Unavailable` if they don't fit."""
 
 MAX_SMALL_BYTES = 4 << 20
 """A file up to this size is one response, which is kept in memory and never resumed."""

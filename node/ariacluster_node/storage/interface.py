@@ -1,6 +1,6 @@
 """The interface of the download folder, and the values that it takes and returns."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, NamedTuple, Protocol
 
@@ -10,6 +10,10 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
+
+Reserve = Callable[[int, bool], Awaitable[None]]
+"""Reserves disk space for a download. Gets the bytes that its files take at least, and whether the server has announced
+them. Raises `Unavailable` if they don't fit."""
 
 BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
 """Each block of a file has its own SHA-256."""
