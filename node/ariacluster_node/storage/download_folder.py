@@ -10,8 +10,9 @@ import os
 import re
 import secrets
 import stat
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -253,13 +254,12 @@ class DownloadFolder:
 
     def _try_writing(self) -> None:
         """Raise `OSError` if a few new files don't fit. The free space shows neither a quota nor a lack of inodes."""
-        trial = self.staging / "trial"
-        try:
-            trial.mkdir(exist_ok=True)
-            for number in range(_TRIAL_FILES):
-                (trial / str(number)).write_bytes(bytes(_TRIAL_BYTES))
-        finally:
-            remove(trial)
+        with ExitStack() as files:
+            for _ in range(_TRIAL_FILES):
+                # These files have no names, so a crash leaves nothing behind.
+                file = files.enter_context(tempfile.TemporaryFile(dir=self.staging))
+                file.write(bytes(_TRIAL_BYTES))
+                file.flush()
 
 
 def _is_read_only(folder: Path) -> bool:
