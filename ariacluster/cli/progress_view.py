@@ -27,7 +27,7 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
-from ariacluster.cli.task_view import known_size, locations, next_steps, obstacles, reason_text, title
+from ariacluster.cli.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
@@ -99,6 +99,9 @@ class LinesView(RecordsView):
         self._output.sentence(line)
         for step in (*(one for one in obstacles(task) if one != more), *next_steps(task)):
             self._output.note(plain(step))
+        if places:
+            for note in kept_notes(task):
+                self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
 
     def gone(self, task: TaskResource) -> None:
         self._output.sentence(Text(f"{task.id}  - removed      {plain(task.name)}"))
@@ -143,6 +146,8 @@ class LiveView:
             self._output.lines(finished_lines(task, self._output.width))
             for line in (*locations(task), *obstacles(task), *next_steps(task)):
                 self._output.sentence(Text(f"  {plain(line)}"))
+            for note in kept_notes(task):
+                self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
         else:
             # The task's row has no room for the whole reason.
             for line in obstacles(task):

@@ -247,6 +247,11 @@ def obstacles(task: TaskResource) -> list[str]:
     return [to_text(message("copy.waiting", node=one.node.name, reason=one.reason)) for one in blocked]
 
 
+def kept_notes(task: TaskResource) -> list[str]:
+    """Return a sentence for each node on which files of a completed group differ from its download."""
+    return [place.reason for place in task.locations if place.kept_files and task.status == "completed"]
+
+
 def next_steps(task: TaskResource) -> list[str]:
     """Return the commands that may repair a failed task, each with its purpose."""
     if task.group and task.status == "failed" and task.group.files_by_status.get("failed"):

@@ -11,6 +11,12 @@ FILE_EXISTS, NAME_TAKEN = 13, "storage.name_taken"
 OTHER_CONTENT = "storage.name_taken_by_other"
 """The message if the same content would have been accepted. Checks for `NAME_TAKEN` match it, too."""
 
+CHANGED = "file_error.changed"
+"""The message for a file that no longer has the bytes of its download."""
+
+NO_ORIGINAL = "group.no_original"
+"""The message for a file that a keeper can't get, because it was edited on the other nodes and its server has failed."""
+
 TAKEN_AWAY = "failure.taken_away"
 """The message for a file of a group that keeps disappearing before the group is complete."""
 

@@ -277,6 +277,19 @@ class FileEntry(msgspec.Struct, frozen=True, gc=False):
     length: int
 
 
+MAX_KEPT_PATHS = 8
+"""Paths in `KeptFiles`. A command must stay below 32 KB."""
+
+
+class KeptFiles(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The files in a group's folder that differ from its download, and stay: the user has edited them or put them there."""
+
+    paths: tuple[str, ...]
+    """The first of them, relative to the download folder."""
+    has_older: bool = False
+    """Some are not the user's, but older versions from an earlier download, which `--replace` would update."""
+
+
 class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The files that the attempt number `attempt` has downloaded. `files` lists at most `MAX_FILES` of them, with the paths
     that they have if no disk objects; `file_count` counts all. `manifest`: the id of their full description, which lies in
@@ -290,6 +303,8 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=
     files: tuple[FileEntry, ...] = ()
     manifest: str = ""
     attempt: int = 0
+    kept: KeptFiles | None = None
+    """For a group: those in the folder where the attempt has run."""
 
 
 class CopyState(StrEnum):
@@ -342,6 +357,8 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     verify: bool = False
     arrived_at: int = 0
     changed_at: int = 0
+    kept: KeptFiles | None = None
+    """For a keeper of a group. These files don't make the copy damaged."""
 
 
 class Seeding(IntEnum):

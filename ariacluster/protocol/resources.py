@@ -123,6 +123,9 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     verifying: bool = False
     verified_bytes: int = 0
     lost_files: list[int] = []
+    kept_files: list[str] = []
+    """The first files of a group that differ from its download here, such as those that you have edited. They stay as they
+    are, and `reason` says so."""
     offline_reason: str = ""
 
 
@@ -381,7 +384,7 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     uploaded: int = 0
 
 
-FILE_STATES = ("pending", "downloading", "completed", "failed", "missing")
+FILE_STATES = ("pending", "downloading", "completed", "failed", "missing", "kept")
 
 
 class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -394,9 +397,10 @@ class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
     length: int
     available: int
     status: str = "completed"
-    """One of `FILE_STATES`. A file that is `missing` was downloaded, but has been deleted or changed on this node since."""
+    """One of `FILE_STATES`. A file that is `missing` was downloaded, but has been deleted or changed on this node since. A
+    group's file is `kept` if a keeper has other bytes under its name, such as your edit."""
     error: str = ""
-    """Why the file has failed or is missing."""
+    """Why the file has failed, is missing or is kept."""
     error_code: str = ""
     error_values: Values = {}
 

@@ -17,6 +17,7 @@ from ariacluster.domain.task import Task
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Undrain
+from ariacluster_node.storage.interface import ORIGINALS
 
 from .cluster import MODIFIED_NS, VALIDATOR, Cluster, Machine, Node, answered
 from .disks import ARRIVAL_S, CHECK_S, USB, File, Folder, Wish, wait_for_new_ctime
@@ -370,6 +371,7 @@ class Steps:
         """Choose a published file; often the latest, as a program that waits for it would."""
         mounted = [folder for folder in self._disks.folders if folder.away is None]
         files = [(folder, path) for folder in mounted for path, file in folder.files.items() if file.task]
+        files = [(folder, path) for folder, path in files if not path.startswith(ORIGINALS)]
         files.sort(key=lambda found: found[0].files[found[1]].arrived_at)
         return self._rng.choice(files if self._rng.random() > self._focus else files[-1:])
 

@@ -102,7 +102,9 @@ async def get(
                     client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped]
                 )
                 for file, target in pairs:
-                    may_be_on_a_keeper = file.status == "missing" or (file.status == "failed" and file.available > 0)
+                    may_be_on_a_keeper = file.status in ("missing", "kept") or (
+                        file.status == "failed" and file.available > 0
+                    )
                     if file.index in skipped and may_be_on_a_keeper:
                         with suppress(NotFound, Conflict):
                             saved += await _save_all(client, output, found.id, [(file, target)])

@@ -33,6 +33,7 @@ PIPE_INTERVAL_S = 10.0
 MARKS = {
     "intact": ("✓", "green"),
     "repaired": ("↻", "yellow"),
+    "kept": ("!", "yellow"),
     "damaged": ("✗", "red"),
     "unchecked": ("?", "yellow"),
 }
@@ -88,8 +89,8 @@ async def verify(
     """Check finished files against their digests, on every node that has them.
 
     A damaged copy is repaired from another one if `--copies` of the task asks for that. Copies on nodes that are offline are
-    checked when these are back. Exits with 1 if a copy stays damaged, or if no copy of a task could be checked.
-    Ctrl-C stops watching only.
+    checked when these are back. Exits with 1 if a copy stays damaged or has files that you have edited, or if no
+    copy of a task could be checked. Ctrl-C stops watching only.
     """
     output, matching = invocation.output, filter_of(state, node, tag, search)
     if tasks and matching != TaskFilter():
@@ -161,10 +162,12 @@ class Verification(Watch):
         copies = []
         for copy in _copies(task):
             names = [self._name(task, number) for number in self._lost_files(task, copy)] if task.group else []
+            if copy.status == CopyState.DAMAGED:  # Otherwise, its reason names them.
+                names += copy.kept_files
             copies.append(CheckedCopy(copy.node.name, copy.path, *self._result(task, copy), files=names))
         results = {copy.result for copy in copies} - {"unchecked"}
         reason = " ".join(obstacles(task)) if task.locations else task.reason
-        return Report(task.id, task.name, bool(results) and "damaged" not in results, copies, reason)
+        return Report(task.id, task.name, bool(results) and results.isdisjoint(("damaged", "kept")), copies, reason)
 
     def progress(self) -> tuple[int, int]:
         """Return the bytes that are checked, and all bytes."""
@@ -180,6 +183,8 @@ class Verification(Watch):
         if copy.verifying or copy.in_doubt or copy.status in (CopyState.AWAY, CopyState.DROPPING):
             fallback = f"{copy.node.name} is offline." if copy.verifying else "It is being deleted."
             return "unchecked", copy.reason or fallback
+        if copy.kept_files:
+            return "kept", copy.reason
         finding = self._finding(task, copy)
         return "repaired" if finding else "intact", finding
 

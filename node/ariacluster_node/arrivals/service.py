@@ -198,7 +198,7 @@ class Arrivals:
         for index in range(len(listing.pages)):
             stored = (await self._stored_files.look(group.id, numbers_of_page(index))).files
             paths = [
-                stored[number].path if number in stored else f"{group.spec.path}/{entry.path}"
+                stored[number].usual_path if number in stored else f"{group.spec.path}/{entry.path}"
                 for number, entry in (await self._listings.page(listing, index)).items()
                 if not entry.is_dropped
             ]

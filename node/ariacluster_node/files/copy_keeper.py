@@ -28,9 +28,10 @@ from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.storage.findings import Depth
 from ariacluster_node.storage.interface import BLOCK_BYTES, Source
 from ariacluster_node.storage.manifests import Fate, Manifests
-from ariacluster_node.storage.stored_files import Depth, StoredFiles
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
 
@@ -133,6 +134,8 @@ class CopyKeeper:
         self._tombstones: set[str] = set()
         """Those that are not obeyed yet. The state forgets the oldest ones while very many tasks are removed at once."""
         self._arrivals: dict[str, tuple[Task, dict[str, float]]] = {}
+        self._removed_surplus: dict[str, Task] = {}
+        """Groups that were removed from the list before this folder had dropped its surplus copy."""
         self._wake, self._wake_remover, self._wake_hasher = WakeEvent(), WakeEvent(), WakeEvent()
         replica.watch(self._on_applied)
         files.look_up_tasks_with(self._fate_of)
@@ -267,6 +270,8 @@ class CopyKeeper:
             if after is None and before and before.attempt:
                 if self._replica.state.removed_ids.get(before.id):
                     self._tombstones.add(before.id)
+                elif before.listing and (copy := before.copy_in(self._files.folder)) and copy.surplus:
+                    self._removed_surplus[before.id] = before
                 self.notice([before.id])
             elif after and (after.copies or (before and before.copies)):
                 self._on_changed(before or after, after, is_new=before is None)
@@ -472,7 +477,10 @@ class CopyKeeper:
             await self.work.check(task)
         elif copy and is_keeper and copy.state is not CopyState.WANTED:
             if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
-                await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
+                findings = await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
+                # A surplus copy can only go once this folder has the bytes of each file.
+                if not copy.surplus and any(other.surplus for other in task.copies):
+                    await self.work.fetch_originals(task, findings)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.work.drop(task, copy, self._fresh_arrivals(task.id))
         for manifest_id in known - {task.result.manifest, *task.kept_manifests} if lane is _Lane.CHECK else ():
@@ -539,7 +547,8 @@ class CopyKeeper:
         A group whose files stay keeps its manifest, so that a later one with the same source can inherit them.
         """
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
-        incoming, done, staying = set(await self._files.incoming_tasks()), {}, set()
+        incoming, staying = set(await self._files.incoming_tasks()), set()
+        done: dict[str, list[str]] = {}
         for task_id in task_ids:
             manifests = [head for head in heads if head.task == task_id]
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
@@ -559,11 +568,15 @@ class CopyKeeper:
                     await self.work.drop_removed(self._arrivals[task_id][0], arrivals)
                 else:
                     staying.add(task_id)
+                    if group := self._removed_surplus.pop(task_id, None):
+                        await self.work.drop_removed_group(group)
                 if with_data is None:
                     done[task_id] = []
                     continue
                 for manifest in manifests:
                     await self._files.release(manifest, is_deleted=task_id not in staying)
+                    if manifest.has_parts:
+                        await self._files.discard_originals(task_id)
                 done[task_id] = [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
             except Exception as error:
                 self._pause(task_id, error)

@@ -66,7 +66,10 @@ class CopyResources:
             fields["partial"] = self._locations(task, [CopyState.PARTIAL])
         if (best := locations or damaged) and all(place.node.id != task.node or place.surplus for place in best):
             fields |= _node_fields(best[0].node)
-        return unavailable or self._reason(task, transfers) if task.result else "", fields
+        if task.result is None:
+            return "", fields
+        kept = next((_reason_of(place) for place in locations if place.kept_files), "")
+        return unavailable or self._reason(task, transfers) or kept, fields
 
     def _locations(self, task: Task, states: Sequence[CopyState]) -> list[LocationResource]:
         """Return the locations of the copies in these states."""
@@ -84,6 +87,10 @@ class CopyResources:
             reason = message("file_error.folder_away", node=member.name)
         elif copy.surplus and not reason and not any(one.state in HAS_FILES for one in task.copies if one is not copy):
             reason = "copy.last"
+        kept = None if copy.surplus else copy.kept
+        if kept and not reason:
+            code = "copy.kept_older" if kept.has_older else "copy.kept"
+            reason = message(code, node=member.name, paths=list(kept.paths), id=task.id)
         files = task.files_in(copy)
         depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
         tops = {"/".join(file.path.split("/")[:depth]) for file in files}
@@ -103,6 +110,7 @@ class CopyResources:
             surplus=copy.surplus,
             in_doubt=copy.state is CopyState.STORED and bool(copy.damage),
             lost_files=list(copy.lost_files),
+            kept_files=list(kept.paths) if kept else [],
             verifying=copy.verify,
             verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
         )

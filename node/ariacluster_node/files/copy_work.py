@@ -22,7 +22,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
-from ariacluster_node.files.group_copy import GroupCopy, HasOriginal
+from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files, head_of
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
@@ -41,9 +41,10 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.disk_account import Reservation
+from ariacluster_node.storage.findings import Depth, Findings, Proof, kept_files
 from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
-from ariacluster_node.storage.stored_files import Depth, Findings, Proof, StoredFiles
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from ariacluster_node.system.status_report import Progress
 
@@ -83,7 +84,7 @@ class CopyWork:
         self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
-        self._offered: set[tuple[str, str, int]] = set()
+        self._run_for: set[tuple[str, str, int]] = set()
         self._unpublished: dict[str, _Fetched] = {}
         """Kept for the next try, which would otherwise read all bytes again."""
         self._differing: set[tuple[str, str]] = set()
@@ -145,7 +146,9 @@ class CopyWork:
     async def _report(self, task: Task, findings: Findings, **fields: Any) -> None:
         """Report the findings about the copy as it is in `task`. The cluster refuses them if that has changed since."""
         assert task.result is not None
-        copy, faults = task.copy_in(self._files.folder), findings.faults
+        copy = task.copy_in(self._files.folder)
+        faults = findings.losses if task.listing else findings.faults
+        is_keeper_of_group = task.listing and not (copy and copy.surplus)
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
         doubts = (message("copy.in_doubt", name=file.path) for file in findings.files.values() if file.is_doubted)
@@ -159,6 +162,7 @@ class CopyWork:
             damage=shorten(damage.message if damage else next(doubts, ""), MAX_MESSAGE_CHARS),
             lost_files=tuple(faults)[:MAX_LOST_FILES],
             error=copy.error if copy else "",
+            kept=kept_files([findings.files[number] for number in findings.kept]) if is_keeper_of_group else None,
         )
         if (
             copy
@@ -186,8 +190,8 @@ class CopyWork:
         if task.listing:
             try:
                 await self._fetch_group(task, copy)
-            except HasOriginal as found:
-                await self._offer_original(task, found)
+            except NeedsRun as found:
+                await self._run_again(task, found)
             return
         manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
         if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
@@ -249,9 +253,9 @@ class CopyWork:
             # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
             depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE
             findings = await self._files.survey(task.id)
-            if findings.files and not findings.faults:
+            if findings.files and not findings.losses:
                 findings = await self._files.survey(task.id, depth)
-            is_whole = bool(findings.files) and not findings.faults
+            is_whole = bool(findings.files) and not findings.losses
             await self._report(task, findings, arrived=is_whole)
             if is_whole:
                 return
@@ -261,7 +265,7 @@ class CopyWork:
                 if task.result is None or not await group_copy.match_result():
                     return
                 findings = await self._files.survey(task.id, Depth.SURE)
-            if not findings.faults:
+            if not findings.losses:
                 current = self._current(task.id)
                 if current.result and current.attempt == task.attempt:
                     log.info("copy arrived", task=task.id)
@@ -269,11 +273,17 @@ class CopyWork:
                 return
         raise Conflict(TAKEN_AWAY)
 
-    async def _offer_original(self, group: Task, found: HasOriginal) -> None:
-        """Run the group again, so that its downloader takes the file from this folder. Once must be enough."""
-        if (key := (group.id, found.file.name, found.file.attempt)) not in self._offered:
+    async def fetch_originals(self, task: Task, findings: Findings) -> None:
+        """Try to get the downloaded bytes of the files that the user has edited in this folder's copy of a group."""
+        if task.listing and findings.edited and not findings.losses:
+            with suppress(AriaClusterError), self._copying(task) as group_copy:
+                await group_copy.match_result()
+
+    async def _run_again(self, group: Task, found: NeedsRun) -> None:
+        """Run the group again for one file. Once must be enough."""
+        if (key := (group.id, found.file.name, found.file.attempt)) not in self._run_for:
             await self._replica.change(Sync(group.id, group.spec, spec_hash(group.spec)))
-            self._offered.add(key)
+            self._run_for.add(key)
         elif group.result:
             raise found
 
@@ -428,6 +438,16 @@ class CopyWork:
             own = await self._contents(task.result.manifest)
             proof = Proof(_digests_of(own), min(arrivals.values()) + PROOF_S)
             await self.delete(task.id, task.result.manifest, proof)
+
+    async def drop_removed_group(self, group: Task) -> None:
+        """Drop the surplus copy of a group that was removed from the list first. Its keepers still have their manifests."""
+        others = [folder for folder in self._stored(group) if folder != self._files.folder]
+        if not may_drop(group, self._files.folder, others):
+            return
+        with suppress(Conflict, Unavailable):  # Without proof, the files stay like those of any removed task.
+            for numbers in await self._files.pages(group.id):
+                _, proof = await self._proof(group, others, await self._contents(group.id, numbers), {})
+                await self.delete(group.id, group.id, proof, numbers)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
         """Delete the files of a superseded attempt if a copy of the task has them, too, or has replaced them on request."""
@@ -588,4 +608,5 @@ def unchanged_report(task: Task, copy: Copy) -> ReportCopy:
         state=copy.state,
         paths=copy.paths,
         damage=copy.damage,
+        kept=copy.kept,
     )

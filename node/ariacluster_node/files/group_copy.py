@@ -2,26 +2,32 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import OTHER_CONTENT
+from ariacluster.domain.name_conflicts import CHANGED, NO_ORIGINAL, OTHER_CONTENT
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
-from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext, with_version
+from ariacluster_node.files.copy_placement import SOURCE_ERROR
+from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.storage.findings import Findings
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
-from ariacluster_node.storage.parts import as_removed, with_error
-from ariacluster_node.storage.stored_files import Findings
+from ariacluster_node.storage.parts import as_removed, with_error, with_version
 from ariacluster_node.storage.transfer import FOLLOW_S
 from ariacluster_node.system.status_report import Progress
 
 
-class HasOriginal(Conflict):
-    """This keeper has a file that was downloaded again while it was away, with an error or with other bytes."""
+class NeedsRun(Conflict):
+    """This copy can only be completed if the group runs again, because of one file.
 
-    def __init__(self, file: ManifestFile) -> None:
-        super().__init__(OTHER_CONTENT, path=file.path)
+    `OTHER_CONTENT`: this keeper has the original of a file that was downloaded again while it was away, with an error or with
+    other bytes. `NO_ORIGINAL`: it lacks a file that the user has edited on the other nodes.
+    """
+
+    def __init__(self, code: str, file: ManifestFile) -> None:
+        super().__init__(code, path=file.usual_path)
         self.file = file
 
 
@@ -90,7 +96,7 @@ class GroupCopy:
         files, faults, _ = await self._files.look(self._group.id, failed)
         for number, file in files.items():
             if number not in faults and file.has_entry_of(failed[number]):
-                raise HasOriginal(file)
+                raise NeedsRun(OTHER_CONTENT, file)
 
     async def match_result(self) -> bool:
         """Fetch the files that differ from those of the result. Return False if no node can send them now.
@@ -110,8 +116,13 @@ class GroupCopy:
         while first <= max(1, last):
             page = await self.transfer.rows(senders, RowsRequest(task=group.id, first=first))
             theirs = {number: row.file for number, row in page.rows.items() if row.file.path}
-            own = await self._files.check(group.id, numbers=range(first, first + PAGE_ENTRIES))
+            own = await self._files.check_page(self.transfer.head, range(first, first + PAGE_ENTRIES))
             errors = await self._match_page(senders, theirs, own)
+            edited_there = {number for number, row in page.rows.items() if row.fault.startswith(CHANGED)}
+            for number in edited_there & errors.keys():
+                if errors[number].message.startswith(SOURCE_ERROR):
+                    first_error = NeedsRun(NO_ORIGINAL, theirs[number])
+            await self._fetch_originals(senders, theirs, own.edited - edited_there - errors.keys(), own)
             first_error = first_error or next(iter(errors.values()), None)
             extra += own.files.keys() - theirs.keys()
             count += len(theirs)
@@ -132,18 +143,20 @@ class GroupCopy:
         """Return the errors of single files."""
         offers, relabeled = {}, {}
         errors: dict[int, AriaClusterError] = {}
+        edited = own.edited
         for number, file in theirs.items():
             row, fault, offer = own.files.get(number), own.faults.get(number), Offer(number, file)
-            if row is None or not row.path or row.name != file.name or row.is_displaced:
+            if row is None or not row.path or row.name != file.name:
                 offers[number] = offer
-            elif fault and not isinstance(fault, NotFound) and row.changed_at == file.changed_at:
-                # The user has edited it, or its disk is away. Fetching it would not help.
-                errors[number] = fault if isinstance(fault, Unavailable) else Unavailable(OTHER_CONTENT, path=row.path)
+            elif isinstance(fault, Unavailable) and row.changed_at == file.changed_at:
+                errors[number] = fault  # Its disk is away, so fetching it would not help.
+            elif number in edited and row.changed_at == file.changed_at and row.size == file.size:
+                self._present_bytes += file.size
             elif fault:
                 offers[number] = offer
             elif not await self._has_same_bytes(senders, offer, row):
                 if self._has_arrived_before and row.precedes(file):
-                    raise HasOriginal(row)
+                    raise NeedsRun(OTHER_CONTENT, row)
                 offers[number] = offer
             else:
                 self._present_bytes += file.size
@@ -157,6 +170,14 @@ class GroupCopy:
             self.transfer.head, unnoted, lambda number, row: with_error(row, theirs[number], errors[number].message)
         )
         return errors | await self.transfer.fetch(senders, offers)
+
+    async def _fetch_originals(
+        self, senders: Senders, theirs: dict[int, ManifestFile], edited: set[int], own: Findings
+    ) -> None:
+        """Try to get the downloaded bytes of these edited files, so that the other copies don't remain the only ones."""
+        common = (number for number in edited & theirs.keys() if own.files[number].has_entry_of(theirs[number]))
+        with suppress(Unavailable):  # An edited file waits for nobody.
+            await self.transfer.fetch(senders, {number: Offer(number, theirs[number]) for number in sorted(common)})
 
     async def _has_same_bytes(self, senders: Senders, offer: Offer, row: ManifestFile) -> bool:
         if row.size != offer.row.size:

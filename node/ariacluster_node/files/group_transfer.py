@@ -22,6 +22,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.findings import Depth
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -36,8 +37,8 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import Manifest
-from ariacluster_node.storage.parts import digest_of_small
-from ariacluster_node.storage.stored_files import Depth, StoredFiles
+from ariacluster_node.storage.parts import digest_of_small, with_version
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import SpeedMeter
 
@@ -169,6 +170,13 @@ class GroupTransfer:
             raise Unavailable(SOURCE_ERROR, error=error.message) from None
         return row.digests
 
+    async def inherit(self, wanted: Mapping[int, ManifestFile]) -> set[int]:
+        """Take over those of the files that a gone group has left in this folder, and return their numbers."""
+        rows = await self._context.files.inherit(self.head, wanted)
+        self.published_files += len(rows)
+        self.published_bytes += sum(row.size for row in rows.values())
+        return set(rows)
+
     async def fetch(
         self, senders: Senders, offers: Mapping[int, Offer], on_published: Callable[[set[int]], object] = id
     ) -> dict[int, AriaClusterError]:
@@ -178,6 +186,9 @@ class GroupTransfer:
         have arrived until then.
         """
         errors: dict[int, AriaClusterError] = {}
+        inherited = await self.inherit({number: self._own_row(offer.row) for number, offer in offers.items()})
+        on_published(inherited)
+        offers = {number: offer for number, offer in offers.items() if number not in inherited}
         left = dict(offers)
         # A batch can't keep to a speed limit.
         unlimited = [member for member in senders.members if not member.limits.upload_limit]
@@ -292,18 +303,6 @@ class GroupTransfer:
             raise InvalidInput("storage.path_outside", path=repr(row.name[:200]))
         own = ManifestFile(name=row.name, size=row.size, modified=row.modified, digests=row.digests)
         return with_version(own, row)
-
-
-def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
-    """Return the row as that of the same download as `other`, which has the same bytes."""
-    return replace(
-        row,
-        changed_at=other.changed_at,
-        attempt=other.attempt,
-        validator=other.validator,
-        checksum=other.checksum,
-        error="",
-    )
 
 
 def _batches(offers: Mapping[int, Offer]) -> Iterator[dict[int, Offer]]:

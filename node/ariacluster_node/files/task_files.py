@@ -202,7 +202,7 @@ class TaskFiles:
         me = self._replica.node_id
         folders = folders_of(self._replica.state.members)
         readers = readers_of(task, folders)
-        intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED]
+        intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED and not copy.kept]
         if task.listing and task.result is None:  # Its downloader has the latest version of each file.
             intact = [member.folder for member in readers if member.id == task.node]
         nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]

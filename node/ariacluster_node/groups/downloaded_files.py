@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.listing import Entry, numbers_of_page
+from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster.domain.task import FINAL, Copy, CopyState, Task, TaskState
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.state.cluster_state import INACTIVE
@@ -133,4 +134,7 @@ def _is_older(row: FileRow, entry: Entry) -> bool:
 
 
 def _has_file(row: FileRow | None, entry: Entry) -> bool:
-    return row is not None and row.file.is_for(entry) and not row.fault
+    """A file that the user has edited counts, because a download would not take its place."""
+    if row is None or not row.file.is_for(entry):
+        return False
+    return not row.fault or (row.fault.startswith(CHANGED) and not row.file.is_displaced)

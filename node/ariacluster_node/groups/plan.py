@@ -224,6 +224,9 @@ class Plan:
     def changes_files(self) -> bool:
         if self.draft.skipped.for_log() != self.draft.old.skipped:  # They decide whether the group completes.
             return True
+        has_kept_files = self.known is not None and any(copy.kept for copy in self.known.copies)
+        if self.replaces and has_kept_files:  # They may be older versions, which can be replaced now.
+            return True
         return self.has_gaps or any(files.count for files in (*self.downloads, self.dropped))
 
     def select(self, entry: Entry) -> None:

@@ -251,8 +251,7 @@ def _distance(task: Task, c: Candidate) -> int:
     copy = task.copy_in(c.view.member.folder)
     if copy is None or copy.surplus:
         return 3
-    # A file that a user has edited on the downloader would reach no other keeper.
-    if copy.job is CopyJob.RULE or copy.damage.startswith("file_error.changed"):
+    if copy.job is CopyJob.RULE:
         return 2
     return 0 if copy.arrived_at else 1
 

@@ -20,6 +20,7 @@ from ariacluster.domain.task import (
     Document,
     FailureKind,
     FileEntry,
+    KeptFiles,
     Result,
     Task,
     TaskSpec,
@@ -387,6 +388,7 @@ class ReportCopy(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
     error: str = ""
     arrived: bool = False
     verified: bool = False
+    kept: KeptFiles | None = None
 
 
 class DropCopy(msgspec.Struct, frozen=True, tag="drop_copy"):

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, TAKEN_AWAY
+from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     FINAL,
@@ -17,6 +17,7 @@ from ariacluster.domain.task import (
     CopyJob,
     CopyState,
     FailureKind,
+    KeptFiles,
     Result,
     Seeding,
     Task,
@@ -123,7 +124,7 @@ def add_files(
     if task.listing:
         task = keepers.with_downloader(replace(task, result=result), folder)
         stored = next(replace(copy, state=CopyState.STORED) for copy in task.copies if copy.folder == folder)
-        task = _with_arrival(task, stored, at)
+        task = _with_arrival(task, _with_kept(state, task, stored, result.kept), at)
         return state.transition(task, "deliver", at, not_before=0, **NO_DATA) or _end_delivery(state, task.id, at)
     named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
     copy = Copy(folder=folder, paths=reported.paths if reported else None, original=True, delivered=folder in named)
@@ -283,6 +284,7 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     if reason := _final_error(state, task, before, command.error):
         return _fail_delivery(state, task, FILE_EXISTS, reason, at, is_final=True)
     copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
+    copy = _with_kept(state, task, copy, command.kept)
     if task.listing and (known is None or (copy.job and copy.state is CopyState.WANTED)):
         # Nobody knows which versions such a folder has, so it compares them with the result.
         copy = replace(copy, state=CopyState.PARTIAL, job=copy.job or CopyJob.USER)
@@ -308,6 +310,17 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     return None
 
 
+def _with_kept(state: ClusterState, group: Task, copy: Copy, kept: KeptFiles | None) -> Copy:
+    """Return the copy with these kept files, and add an event if one of them is new."""
+    if kept is None or copy.surplus:
+        return replace(copy, kept=None)
+    known = copy.kept.paths if copy.kept else ()
+    new = [path for path in kept.paths if path not in known]
+    if new and (folder := folders_of(state.members).get(copy.folder)):
+        state.note(Kind.FILES_KEPT, folder.node_for(group).id, new[0], task=group)
+    return replace(copy, kept=kept)
+
+
 def _is_reaching_keepers(task: Task) -> bool:
     """Return whether a group is being delivered after a run, and not only copied or moved. All keepers must then be whole."""
     has_jobs = any(copy.job in (CopyJob.DELIVERY, CopyJob.RULE) for copy in task.copies)
@@ -317,13 +330,14 @@ def _is_reaching_keepers(task: Task) -> bool:
 def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str:
     """Return why the task fails, if only the user can help a copy that its delivery depends on; else an empty string."""
     folders = folders_of(state.members)
-    if task.state is not TaskState.DELIVERING or not error.startswith((NAME_TAKEN, TAKEN_AWAY)):
+    if task.state is not TaskState.DELIVERING or not error.startswith((NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY)):
         return ""
     if task.listing is None:
         return error if target_folders(task, folders) == [copy.folder] else ""
     may_be_replaced = copy.job is CopyJob.RULE and task.spec.copies != ALL
     # A copy or a move that can't arrive must not take the result away from the keepers that have it.
-    if may_be_replaced or copy.job is CopyJob.USER or copy.folder not in folders:
+    is_own_problem = copy.job is CopyJob.USER and not error.startswith(NO_ORIGINAL)
+    if may_be_replaced or is_own_problem or copy.folder not in folders:
         return ""
     return message("group.on_node", node=folders[copy.folder].node_for(task).name, error=error)
 

@@ -75,7 +75,7 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
         if copy.folder in keeping or not copy.surplus:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
             partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
-            partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "")
+            partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
         else:
             partial = replace(partial, left_out=copy.left_out)
         copies.append(partial)

@@ -18,6 +18,10 @@ them. Raises `Unavailable` if they don't fit."""
 BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
 """Each block of a file has its own SHA-256."""
 
+ORIGINALS = ".ariacluster-originals"
+"""If another file has the name of a group's file, that one waits in `ORIGINALS/TASK/PATH` on the same disk. Other nodes can
+get it from there."""
+
 MAX_BATCH_FILES, MAX_BATCH_BYTES = 1_000, 4 * BLOCK_BYTES
 """Limits of a batch of small files, which is kept in memory."""
 
@@ -116,11 +120,13 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     error: str = ""
     """In a group: why the last try to get it has failed. Without a `path`, the folder has never had the file."""
     is_displaced: bool = False
-    """In a folder that a group only passes through: the path has a number, because another file has the name."""
+    """In a group: another file has its name, so its `path` is in `ORIGINALS`."""
     replaces: str = ""
     """In a group, while it is being published: the fingerprint of the file that it overwrites."""
     written_by: str = ""
     """For an inherited file: the id of the manifest that has published it, which its extended attribute still names."""
+    yields_to_older: bool = False
+    """It is displaced by an older version that the group has inherited."""
 
     @property
     def is_hashed(self) -> bool:
@@ -130,6 +136,13 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     def entry_path(self) -> str:
         """In a group: its path in the listing, which is its name without the group's folder."""
         return self.name.partition("/")[2]
+
+    @property
+    def usual_path(self) -> str:
+        """The path at which the user looks for it, even if it is displaced."""
+        if self.is_displaced and ORIGINALS in self.path:
+            return self.path.partition(f"{ORIGINALS}/")[2].partition("/")[2]
+        return self.path
 
     def is_for(self, entry: Entry) -> bool:
         """Return whether it was published here in the version that the entry asks for. It may have been damaged since."""

@@ -1,6 +1,7 @@
 """Publish the files of a group in parts: sync them, add their rows to its manifest, then link them. Blocking.
 
-A crash in between leaves rows whose files are missing, and those are fetched again. A keeper's files get their exact names.
+A crash in between leaves rows whose files are missing, and those are fetched again. A file gets its exact name,
+or waits in `ORIGINALS` while another one has that.
 """
 
 import functools
@@ -9,19 +10,19 @@ import os
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import portable_name
 from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
-from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile, NewFile
-from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
+from ariacluster_node.storage.interface import BLOCK_BYTES, ORIGINALS, ManifestFile, NewFile
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Owner
 from ariacluster_node.storage.publisher import (
     Publisher,
     attempt,
@@ -34,8 +35,11 @@ from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     has_owner,
     is_unchanged,
+    open_parent,
     open_regular,
+    real_folder,
     remove,
+    remove_empty,
     set_owner,
     sync_path,
 )
@@ -61,6 +65,7 @@ class PartPublisher:
         self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, incoming: Callable[[str, str], Path]
     ) -> None:
         self._root = folder.root
+        self._folder = folder
         self._manifests = manifests
         self._publisher = publisher
         self._incoming = incoming
@@ -93,7 +98,52 @@ class PartPublisher:
         for number, error in errors.items():
             rows[number] = with_error(old.get(number), files[number].row, error.message)
         self._manifests.save_part(head, rows)
+        for number, row in old.items():
+            if row.path != row.usual_path and rows[number].path != row.path:
+                self._discard_original(row.path)
         return errors
+
+    def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
+        """Take over the files that a gone group has left with the same checksum or digests, and return their new rows."""
+        rows = {}
+        with self._manifests.current():
+            old, claim = self._manifests.files_of(head.id, wanted), self._manifests.next_stamp()
+            for number, row in wanted.items():
+                if number in old and old[number].path:
+                    continue
+                owners = self._manifests.owners_of(f"{head.dir}/{row.name}".lstrip("/"))
+                if not owners or not owners[0].is_left_to(head) or is_used_by_others(head, owners):
+                    continue
+                writer, _, file, _ = owners[0]
+                if _has_same_content(file, row) and self._publisher.is_as_written(file):
+                    inherited = replace(file, name=row.name, claim=claim, written_by=file.written_by or writer.id)
+                    rows[number] = with_version(inherited, row)
+                    head = replace(head, ignores_case=writer.ignores_case)
+            self._manifests.save_part(head, rows)
+        return rows
+
+    def discard_originals(self, group_id: str) -> None:
+        """Delete the displaced files of a group that is gone. Raises `OSError`."""
+        for staging in self._folder.stagings():
+            originals = staging.parent.with_name(ORIGINALS)
+            with self._publisher.folders_lock, suppress(Unavailable):
+                if real_folder(originals):
+                    remove(originals / self._folder.of_task(group_id).name)
+                    with suppress(OSError):  # It has files of other groups.
+                        originals.rmdir()
+
+    def _discard_original(self, path: str) -> None:
+        """Delete a displaced file that is no longer needed, and the folders in `ORIGINALS` that are empty then."""
+        with self._publisher.folders_lock, suppress(OSError, NotFound, InvalidInput):
+            above, name = open_parent(self._root, path)
+            try:
+                with suppress(FileNotFoundError):  # It may have been moved to its place.
+                    os.unlink(name, dir_fd=above)
+            finally:
+                os.close(above)
+            for folder in PurePosixPath(path).parents:
+                if ORIGINALS not in folder.parts or not remove_empty(self._root, folder):
+                    return
 
     def _stage(
         self, head: Manifest, files: Mapping[int, NewFile], errors: dict[int, Unavailable], cleanup: ExitStack
@@ -165,11 +215,25 @@ class PartPublisher:
             return replace(row, replaces=replaces)
         if not os.path.lexists(target):  # A deletion that was due has just freed the name.
             return row
-        if head.is_kept or row.is_displaced:
-            raise Unavailable(OTHER_CONTENT, path=row.path)
-        # The file only passes through this folder, so any name will do.
-        path = old.path if old and old.is_displaced else self._publisher.free_path(row.path, set(), head.naming)
-        return self._plan(head, _Staged(file.source, replace(row, path=path, is_displaced=True)), old)
+        return self._displace(head, file, owners)
+
+    def _displace(self, head: Manifest, file: _Staged, owners: list[Owner]) -> ManifestFile:
+        """Return the row of a file whose name another one keeps. Raises `Unavailable` if that is not just the user's choice."""
+        writer = owners[0] if owners and self._publisher.is_as_written(owners[0].file) else None
+        is_listed = writer is not None and (writer.fate is Fate.LISTED or is_used_by_others(head, owners))
+        if head.is_kept and (is_listed or (self._root / file.row.path).is_dir()):
+            raise Unavailable(OTHER_CONTENT, path=file.row.path)
+        disk = self._folder.check_disk(file.row.path.rpartition("/")[0])
+        path = checked(f"{disk}/{ORIGINALS}/{head.task}/{file.row.path}".lstrip("/"))
+        is_older = writer is not None and writer.is_left_to(head)
+        row = replace(file.row, path=path, is_displaced=True, yields_to_older=is_older)
+        try:
+            status = os.lstat(self._root / path)
+        except FileNotFoundError:
+            return row
+        if os.path.samestat(status, os.lstat(file.source)):  # It has waited there before.
+            return replace(row, fingerprint=fingerprint_of(status))
+        return replace(row, replaces=fingerprint_of(status))
 
     def _find_identical(self, file: _Staged) -> os.stat_result | None:
         """Return the status of the file at the destination if it has the same bytes."""
@@ -222,6 +286,29 @@ def with_error(row: ManifestFile | None, wanted: ManifestFile, error: str) -> Ma
     if row is None or not row.path:
         row = ManifestFile(name=wanted.name, size=0, modified=0, changed_at=wanted.changed_at)
     return replace(row, error=error)
+
+
+def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
+    """Return the row as that of the same download as `other`, which has the same bytes."""
+    return replace(
+        row,
+        changed_at=other.changed_at,
+        attempt=other.attempt,
+        validator=other.validator,
+        checksum=other.checksum,
+        error="",
+    )
+
+
+def _has_same_content(file: ManifestFile, wanted: ManifestFile) -> bool:
+    if wanted.digests and wanted.is_hashed and file.is_hashed:
+        return file.digests == wanted.digests
+    return bool(wanted.checksum) and file.checksum == wanted.checksum
+
+
+def without_place(row: ManifestFile) -> ManifestFile:
+    """Return the row of a displaced file as that of a `NewFile`."""
+    return replace(row, path="", fingerprint="", replaces="", error="", is_displaced=False, yields_to_older=False)
 
 
 def as_removed(_number: int, row: ManifestFile | None) -> ManifestFile:

@@ -135,6 +135,12 @@ def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_size == length and (status.st_mtime_ns == modified or is_rounded)
 
 
+def has_ctime(status: os.stat_result) -> bool:
+    """Return whether the disk records change times. If not, it reports the modification time instead; otherwise the two
+    nearly always differ, because the rename that publishes a file comes after the last write."""
+    return status.st_ctime_ns != status.st_mtime_ns
+
+
 def fingerprint_of(status: os.stat_result) -> str:
     """Return what changes with every write to a file, and with some other things: `chmod`, a hard link, a remount."""
     return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}:{status.st_ino}"
@@ -158,6 +164,23 @@ def without_writers(root: Path, path: str) -> Iterator[bool]:
     finally:
         if descriptor is not None:
             os.close(descriptor)
+
+
+def remove_empty(root: Path, path: PurePosixPath) -> bool:
+    """Remove a folder, if it is empty. Return whether it is gone."""
+    try:
+        above, name = open_parent(root, str(path))
+    except (FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
+        return False
+    try:
+        os.rmdir(name, dir_fd=above)
+    except FileNotFoundError:
+        return True
+    except OSError:
+        return False
+    finally:
+        os.close(above)
+    return True
 
 
 def set_owner(path: Path | str, manifest_id: str) -> None:

@@ -11,6 +11,7 @@ from typing import TypeVar
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster_node.storage import partial_downloads
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
+from ariacluster_node.storage.findings import Depth
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.interface import (
     Incoming,
@@ -24,7 +25,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, list_tree, remove, sync_path
-from ariacluster_node.storage.stored_files import Depth, StoredFiles
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
 _ARRIVING = "arriving"

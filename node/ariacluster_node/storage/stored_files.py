@@ -16,7 +16,6 @@ import posixpath
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from enum import Enum
 from itertools import islice
 from math import inf
 from pathlib import Path, PurePosixPath
@@ -27,8 +26,10 @@ from msgspec.structs import replace
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
+from ariacluster_node.storage.findings import Depth, Findings, Proof
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -42,11 +43,12 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
-from ariacluster_node.storage.parts import PartPublisher, digest_of_small
+from ariacluster_node.storage.parts import PartPublisher, digest_of_small, without_place
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
     DATA,
     fingerprint_of,
+    has_ctime,
     has_other_owner,
     has_owner,
     is_unchanged,
@@ -55,6 +57,7 @@ from ariacluster_node.storage.safe_paths import (
     open_regular,
     read_all,
     remove,
+    remove_empty,
     sync_path,
     without_writers,
 )
@@ -76,31 +79,6 @@ ROWS_PER_SAMPLE = 100
 
 _INCOMING = "copies"
 """Below a staging folder: one folder for each task whose files arrive from other nodes."""
-
-
-class Depth(Enum):
-    """Which files a check reads."""
-
-    QUICK = "those with another fingerprint"
-    SURE = "also those whose fingerprint has no ctime"
-    FULL = "all"
-
-
-class Findings(NamedTuple):
-    """The files of a manifest by number, what is wrong with some, and those about which only their digests can tell."""
-
-    files: dict[int, ManifestFile]
-    faults: dict[int, AriaClusterError]
-    unsure: list[int]
-
-
-class Proof(NamedTuple):
-    """The digests of files that are intact in another copy, and until when (seconds since the epoch) to rely on that.
-    `fingerprints`: of those files, because a mount may show one file in two folders."""
-
-    contents: Container[bytes]
-    valid_until: float
-    fingerprints: Container[str] = ()
 
 
 class _Emptied(NamedTuple):
@@ -142,7 +120,7 @@ class StoredFile(LocalFile):
         self.status = os.fstat(descriptor)
         self.fingerprint = fingerprint_of(self.status)
         self.matches_fingerprint = self.fingerprint == entry.fingerprint
-        self.is_trusted = self.matches_fingerprint and _has_ctime(self.status)
+        self.is_trusted = self.matches_fingerprint and has_ctime(self.status)
         """True if its blocks need no verification when they are read."""
         self.matches_mtime = is_unchanged(self.status, entry.size, entry.modified)
         self._changed = changed
@@ -257,10 +235,10 @@ class StoredFiles:
         """Like `check`, with bounded memory: the result has the first page with files, and examples of what is wrong later."""
         result = Findings({}, {}, [])
         for numbers in await self.pages(manifest_id):
-            files, faults, unsure = await self.check(manifest_id, depth, on_read, max_bytes, numbers)
+            files, faults, unsure = page = await self.check(manifest_id, depth, on_read, max_bytes, numbers)
             if result.files:
                 doubted = (number for number, file in files.items() if file.is_doubted)
-                examples = {*islice(faults, 1), *unsure[:1], *islice(doubted, 1)}
+                examples = {*islice(page.losses, 1), *page.kept, *unsure[:1], *islice(doubted, 1)}
                 files = {number: files[number] for number in examples & files.keys()}
             result.files.update(files)
             result.faults.update({number: faults[number] for number in faults if number in files})
@@ -340,7 +318,7 @@ class StoredFiles:
                 if (
                     status
                     and fingerprint_of(status) == entry.fingerprint
-                    and (depth is Depth.QUICK or _has_ctime(status))
+                    and (depth is Depth.QUICK or has_ctime(status))
                 ):
                     continue
             try:
@@ -380,7 +358,7 @@ class StoredFiles:
         raise fault
 
     def _changed(self, entry: ManifestFile) -> Conflict:
-        return Conflict("file_error.changed", name=entry.path, node=self._node_name)
+        return Conflict(CHANGED, name=entry.path, node=self._node_name)
 
     async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
         """Compare the file with the digests that it has, and note the result. `NotReady` if it changes meanwhile."""
@@ -515,7 +493,7 @@ class StoredFiles:
             return len(path.parts) > depth or (group_depth is not None and has_owner(self._root / path, MADE_FOR_GROUP))
 
         with self._publisher.folders_lock:
-            while is_own(folder) and _remove_empty(self._root, folder):
+            while is_own(folder) and remove_empty(self._root, folder):
                 folder = folder.parent
         with suppress(FileNotFoundError):
             if (self._root / folder).is_dir():
@@ -532,6 +510,8 @@ class StoredFiles:
                 raise NotReady("file_error.old_proof")
             # Under the lock, this node publishes nothing at the path between the check and the deletion.
             with self._manifests.current():
+                if proof is None and (entry.is_borrowed or entry.yields_to_older):
+                    self._delete_left_over(manifest, entry.usual_path)
                 if not entry.path or entry.is_borrowed or self._is_lent(manifest, entry, proof):
                     continue
                 try:
@@ -548,7 +528,8 @@ class StoredFiles:
                     if entry.replaces and (proof is None or entry.digests in proof.contents):
                         with suppress(FileNotFoundError, NotFound, NotReady):
                             self._unlink_unchanged(entry.path, entry.replaces)
-            emptied.add(_Emptied(PurePosixPath(entry.path).parent, manifest.dir, manifest.naming.group_depth))
+            for path in (entry.path, entry.usual_path):
+                emptied.add(_Emptied(PurePosixPath(path).parent, manifest.dir, manifest.naming.group_depth))
         return kept
 
     def _delete_file(self, manifest: Manifest, number: int, proof: Proof | None) -> bool:
@@ -559,7 +540,7 @@ class StoredFiles:
             return self._unlink(file, proof)
 
     def _delete_left_over(self, group: Manifest, path: str) -> None:
-        """Delete a file that the group no longer lists, if it has written or inherited it, and nobody has touched it."""
+        """Delete a file that no row of the group stands for, if it has written or inherited it, and nobody has touched it."""
         owners = self._manifests.owners_of(path)
         if not owners or is_used_by_others(group, owners):
             return
@@ -581,7 +562,7 @@ class StoredFiles:
             raise NotReady("file_error.changing", name=entry.path)
         if proof and not (entry.is_hashed and entry.digests in proof.contents):
             return False
-        if proof and file.fingerprint in proof.fingerprints and _has_ctime(file.status):
+        if proof and file.fingerprint in proof.fingerprints and has_ctime(file.status):
             return False
         self._unlink_unchanged(entry.path, file.fingerprint)
         return True
@@ -708,12 +689,39 @@ class StoredFiles:
         numbers = range(request.first, request.first + request.count)
         if not request.proof_in:
             files, faults, _ = await self.look(request.task, numbers)
+            if displaced := {number: file for number, file in files.items() if file.is_displaced}:
+                faults |= await _read(self._vacated, request.task, displaced)
         elif request.proof_in == self.folder:
             await self.hash(request.task)
             files, faults, _ = await self.check(request.task, Depth.SURE, numbers=numbers)
         else:
             raise self.unknown()
         return Rows({n: FileRow(file, faults[n].message if n in faults else "") for n, file in files.items()}, last)
+
+    def _vacated(self, group_id: str, displaced: Mapping[int, ManifestFile]) -> dict[int, AriaClusterError]:
+        """Return the displaced files whose name has become free as missing, so that a sync puts them in their places."""
+        head = self._manifests.get(group_id)
+        return {
+            number: NotFound("file_error.missing", name=file.usual_path, node=self._node_name)
+            for number, file in displaced.items()
+            if head and head.is_kept and not os.path.lexists(self._root / file.usual_path)
+        }
+
+    async def check_page(self, head: Manifest, numbers: range) -> Findings:
+        """Check files of a group that is being completed here. Displaced ones get their names if that is possible now.
+        One whose publishing fails counts as missing."""
+        files, faults, _ = findings = await self.check(head.id, numbers=numbers)
+        displaced = {
+            number: NewFile(without_place(file), self._root / file.path)
+            for number, file in files.items()
+            if file.is_displaced and number not in faults
+        }
+        if not (displaced and head.is_kept):
+            return findings
+        errors = await self.publish_part(head, displaced)
+        findings = await self.check(head.id, numbers=numbers)
+        findings.faults.update({number: NotFound(error.message) for number, error in errors.items()})
+        return findings
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
         """Return the requested files by number, as far as they have their digests and fit into a batch."""
@@ -755,6 +763,13 @@ class StoredFiles:
             await self.check_in_the_way(head.dir, [files[number].row.name for number in replaced])
         return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
 
+    async def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
+        """See `PartPublisher.inherit`."""
+        if not (wanted and await self._has_predecessor(head)):
+            return {}
+        await self.check_in_the_way(head.dir, [row.name for row in wanted.values()])
+        return await in_thread("storage.cannot_write", self._parts.inherit, head, wanted)
+
     async def _has_predecessor(self, head: Manifest) -> bool:
         return any(gone.source == head.source for gone in await _read(self._manifests.gone_groups))
 
@@ -762,17 +777,22 @@ class StoredFiles:
         """End a task's part in this folder; see `Manifests.hand_over`."""
         await _read(lambda: self._manifests.hand_over(head, is_deleted=is_deleted))
 
+    async def discard_originals(self, group_id: str) -> None:
+        await in_thread("storage.cannot_delete", self._parts.discard_originals, group_id)
+
     async def forget_gone_groups(self) -> None:
         """Forget the groups that are gone and have no file left to inherit, so that their records don't pile up."""
         for head in await _read(self._manifests.gone_groups):
             if not await _read(self._has_files, head.id):
+                await self.discard_originals(head.id)
                 await _read(self._manifests.forget, [head.id])
 
     def _has_files(self, manifest_id: str) -> bool:
         """Return whether a file of the manifest still has its path, or may have it on a disk that is away."""
         for first in range(1, self._manifests.last_number(manifest_id) + 1, ROWS_PER_SAMPLE):
             files, faults, _ = self._look(manifest_id, numbers=range(first, first + ROWS_PER_SAMPLE))
-            if any(not isinstance(faults.get(number), NotFound) for number in files):
+            in_place = (number for number, file in files.items() if not file.is_displaced)
+            if any(not isinstance(faults.get(number), NotFound) for number in in_place):
                 return True
         return False
 
@@ -792,12 +812,6 @@ class StoredFiles:
             await in_thread("storage.cannot_write", save)
 
 
-def _has_ctime(status: os.stat_result) -> bool:
-    """Return whether the disk records change times. If not, it reports the modification time instead; otherwise the two
-    nearly always differ, because the rename that publishes a file comes after the last write."""
-    return status.st_ctime_ns != status.st_mtime_ns
-
-
 def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
     try:
         return block_digests(file.descriptor, file.entry.size, first, len(digests) // DIGEST_BYTES) == digests
@@ -805,23 +819,6 @@ def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
         if error.errno != errno.EIO:
             raise
         return False  # a bad sector, or a file system that has found a wrong checksum itself
-
-
-def _remove_empty(root: Path, path: PurePosixPath) -> bool:
-    """Remove a folder, if it is empty. Return whether it is gone."""
-    try:
-        above, name = open_parent(root, str(path))
-    except (FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
-        return False
-    try:
-        os.rmdir(name, dir_fd=above)
-    except FileNotFoundError:
-        return True
-    except OSError:
-        return False
-    finally:
-        os.close(above)
-    return True
 
 
 async def _read(work: Callable[..., T], *arguments: object) -> T:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
+from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
@@ -115,6 +116,18 @@ class FilePages:
                             rows[number] = FileRow(replace(rows.get(number, other).file, error=error), fault=error)
         return rows
 
+    async def _kept(self, group: Task, numbers: range) -> dict[int, str]:
+        """Return a note for each file in whose place a keeper has other bytes."""
+        notes: dict[int, str] = {}
+        folders = folders_of(self._replica.state.members)
+        for keeper in keeping_nodes(group, folders):
+            copy = group.copy_in(keeper.folder)
+            if copy and copy.kept and not self._is_offline(keeper):
+                with suppress(Unavailable):
+                    rows = await self._task_files.rows(group, numbers, keeper.id)
+                    notes |= {number: note for number, row in rows.items() if (note := _kept_note(row, keeper))}
+        return notes
+
     async def _group_page(
         self, group: Task, listing: StoredListing, query: FileQuery, node: Member | None
     ) -> TaskFilesResource:
@@ -130,10 +143,14 @@ class FilePages:
             left = [number for number, entry in entries.items() if number > query.after and not entry.is_dropped]
             numbers = left if query.status else left[: query.limit - len(files)]
             rows: dict[int, FileRow] | None = None
+            kept: dict[int, str] = {}
             if node and numbers:
                 rows = await self._rows(group, range(numbers[0], numbers[-1] + 1), node)
+                kept = await self._kept(group, range(numbers[0], numbers[-1] + 1))
             async for number in in_turns(numbers):
                 file = _group_file(group, number, entries[number], rows, running.get(number))
+                if number in kept and file.status in ("completed", "missing"):
+                    file = replace(file, status="kept", **text_fields("error", kept[number]))
                 if query.matches(file) and len(files) < query.limit:
                     files.append(file)
             next_after = numbers_of_page(index)[-1] if index + 1 < len(listing.pages) else None
@@ -151,6 +168,13 @@ class FilePages:
         )
 
 
+def _kept_note(row: FileRow, keeper: Member) -> str:
+    is_kept = not row.fault if row.file.is_displaced else row.fault.startswith(CHANGED)
+    if not is_kept:
+        return ""
+    return message("group.file_older" if row.file.yields_to_older else "group.file_kept", node=keeper.name)
+
+
 def _at_node(page: TaskFilesResource, node: Member) -> TaskFilesResource:
     return replace(page, node=NamedId(node.id, node.name), folder=node.download_folder)
 
@@ -164,12 +188,12 @@ def _group_file(
     if running:
         status, length, available = "downloading", running.length or length, running.completed
     elif row and row.file.is_for(entry) and not row.fault:
-        status, path, length, available = "completed", row.file.path, row.file.size, row.file.size
+        status, path, length, available = "completed", row.file.usual_path, row.file.size, row.file.size
     elif row and row.file.error:
         status, error = "failed", row.file.error
         available = row.file.size if row.file.is_for(entry) else 0  # It may have failed only on another keeper.
     elif row and row.file.is_for(entry):
-        status, path, length, error = "missing", row.file.path, row.file.size, row.fault
+        status, path, length, error = "missing", row.file.usual_path, row.file.size, row.fault
     elif group.result:
         status = "completed" if rows is None else "missing"
     else:

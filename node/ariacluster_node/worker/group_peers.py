@@ -19,6 +19,8 @@ from ariacluster_node.tasks.listings import Listings
 MAX_RELATED_PAGES = 10
 """Larger groups from the same server are not searched for identical files."""
 
+NO_FILE = ManifestFile(name="", size=0, modified=0)
+
 _Choose = Callable[[Mapping[int, ManifestFile]], dict[int, Offer]]
 """Gets the intact files of another node by their numbers there, and returns those to fetch by their numbers here."""
 
@@ -50,7 +52,7 @@ class GroupPeers:
                 await self._fetch(self._group.id, member, index, partial(_originals, own))
 
     async def take_lacking(self, index: int, lacking: dict[int, Entry]) -> None:
-        """Fetch those of the `lacking` files of a page that other nodes have, and remove them from it."""
+        """Get those of the `lacking` files of a page that are in the cluster already, and remove them from it."""
 
         def same_entries(theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
             common = (number for number in theirs if number in lacking)
@@ -58,6 +60,9 @@ class GroupPeers:
                 number: Offer(number, theirs[number]) for number in common if theirs[number].is_for(lacking[number])
             }
 
+        wanted = {number: row_for(self._group, entry, NO_FILE) for number, entry in lacking.items() if entry.checksum}
+        for number in await self.transfer.inherit(wanted):
+            del lacking[number]
         group = self._replica.state.tasks.get(self._group.id, self._group)
         await self._take(group, index, same_entries, lacking)
         for related in self._related_groups():

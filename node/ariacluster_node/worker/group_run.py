@@ -5,28 +5,30 @@ otherwise from its server.
 """
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
-from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
+from ariacluster.domain.errors import AriaClusterError, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
-from ariacluster.domain.name_conflicts import FILE_EXISTS, OTHER_CONTENT, TAKEN_AWAY
+from ariacluster.domain.name_conflicts import TAKEN_AWAY
 from ariacluster.domain.task import FailureKind, Result, Task
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
+from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from ariacluster_node.storage.disk_account import NoRoom
+from ariacluster_node.storage.findings import kept_files
 from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held
-from ariacluster_node.worker.group_peers import GroupPeers, row_for
+from ariacluster_node.worker.group_peers import NO_FILE, GroupPeers, row_for
 
 log = structlog.get_logger()
 
@@ -40,8 +42,6 @@ MAX_PASSES = 4
 MAX_NAMED_FILES, MAX_NAMED_CHARS = 3, 60
 """Limits of the paths in the error of the task."""
 
-_NO_FILE = ManifestFile(name="", size=0, modified=0)
-
 _TASK_CODES = (retry.FILE_CHANGED, retry.WHOLE_PAGE, retry.DISK_FULL, retry.IO_ERROR)
 """Error codes that have special consequences for a whole task."""
 
@@ -54,6 +54,8 @@ class _Totals:
     size: int = 0
     attempt: int = 0
     """The last one that has downloaded any of them."""
+    kept: list[ManifestFile] = field(default_factory=list)
+    """The first rows of each page in whose places the folder has other bytes."""
 
     def add(self, row: ManifestFile) -> None:
         self.files += 1
@@ -97,6 +99,8 @@ class GroupRun:
         self._part_bytes = 0
         self._part_errors: dict[int, tuple[ManifestFile, str]] = {}
         """The wanted rows and the errors of files, which the next part records."""
+        self._edited: set[int] = set()
+        """The files that the user has edited here, and that are fetched only for the other keepers."""
         self._paths_in_error: list[str] = []
         self._failed_files = 0
         self._first_error: GatewayError | None = None
@@ -162,6 +166,7 @@ class GroupRun:
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
             self._is_fetching = True
+            self._edited.clear()
             await run_all(self._pass(found, may_fetch=number < MAX_PASSES), self._publish_parts())
             if self._server_problem:  # The cluster decides when and where the task continues.
                 raise self._server_problem
@@ -171,7 +176,13 @@ class GroupRun:
                 break
         if self._listing.skipped.blocking_count:
             raise self._incomplete_listing()
-        return Result(total_bytes=found.size, file_count=found.files, manifest=self._group.id, attempt=found.attempt)
+        return Result(
+            total_bytes=found.size,
+            file_count=found.files,
+            manifest=self._group.id,
+            attempt=found.attempt,
+            kept=kept_files(found.kept),
+        )
 
     def _incomplete_listing(self) -> GatewayError:
         skipped = self._listing.skipped
@@ -246,37 +257,48 @@ class GroupRun:
         """
         entries = await self._page(self._listing, index)
         await delete_dropped_files(self._files, self._replica.state.tasks.get(self._group.id, self._group), entries)
-        files, faults, _ = await self._files.check(self._group.id, numbers=numbers_of_page(index))
+        files, faults, _ = findings = await self._files.check_page(self._transfer.head, numbers_of_page(index))
         wanted = {number: entry for number, entry in entries.items() if not entry.is_dropped}
         await self._files.change_rows(self._transfer.head, files.keys() - wanted.keys(), as_removed)
-        lacking = {}
+        found.kept += (files[number] for number in findings.kept if number in wanted)
+        edited, lacking = findings.edited, {}
+        fetches_edited = found is self._present and self._has_other_keepers()
         for number, entry in wanted.items():
             row, fault = files.get(number), faults.get(number)
-            if row is None or not row.is_for(entry) or (row.is_displaced and self._transfer.head.is_kept):
+            if row is None or not row.is_for(entry):
                 lacking[number] = entry
             elif fault is None:
                 found.add(row)
-            elif isinstance(fault, Conflict):  # The user has edited it, so a download would not get its name.
-                reason = self._on_this_node(message(OTHER_CONTENT, path=row.path))
-                self._give_up(number, entry, GatewayError(FILE_EXISTS, reason))
-            else:
+            elif number not in edited:
                 lacking[number] = entry
+            elif fetches_edited:
+                self._edited.add(number)
+                lacking[number] = entry
+            else:
+                found.add(row)
         return lacking, {number for number, row in files.items() if row.error}
+
+    def _has_other_keepers(self) -> bool:
+        state = self._replica.state
+        keepers = keeping_folders(state.tasks.get(self._group.id, self._group), folders_of(state.members))
+        return any(folder != self._files.folder for folder in keepers)
 
     async def _download(self, number: int, entry: Entry, *, has_failed: bool) -> None:
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
-            row = row_for(self._group, entry, replace(_NO_FILE, modified=file.modified, validator=file.validator))
+            row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
             if isinstance(file.content, bytes):
                 new = NewFile(replace(row, size=len(file.content)), file.content)
             else:
                 new = await self._files.staged_file(self._transfer.head, row, file.content)
         except Held as held:
-            self._postpone(held.error)
+            if number not in self._edited:
+                self._postpone(held.error)
         except GatewayError as error:
             if error.kind is FailureKind.NODE and error.code != retry.FILE_SYSTEM_LIMIT:
                 raise
-            self._give_up(number, entry, error)
+            if number not in self._edited:  # A keeper that lacks an edited file says so itself.
+                self._give_up(number, entry, error)
         else:
             self._part[number] = new
             self._part_bytes += len(new.content) if isinstance(new.content, bytes) else 0
@@ -298,7 +320,7 @@ class GroupRun:
             self._failed_files += 1
 
     def _give_up(self, number: int, entry: Entry, error: GatewayError) -> None:
-        self._part_errors[number] = row_for(self._group, entry, _NO_FILE), error.message
+        self._part_errors[number] = row_for(self._group, entry, NO_FILE), error.message
         if error.kind not in retry.SERVER_PROBLEMS:
             self._count_failure(entry.path, error)
         elif self._server_problem is None:

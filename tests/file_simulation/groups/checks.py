@@ -9,7 +9,7 @@ from ariacluster_node.state.retry import details_of
 from tests.file_simulation.cluster import Cluster
 from tests.file_simulation.disks import Folder
 
-from .disks import GroupDisks
+from .disks import GroupDisks, usual_path
 
 
 class GroupChecks:
@@ -20,7 +20,7 @@ class GroupChecks:
         self._groups = cluster.truth.tasks
         self._markers: dict[str, Folder] = {}
         self._dropped: set[tuple[str, str]] = set()
-        """The files that have ever left a group, with its id. They stay on the disks."""
+        """The files that have ever left a group, with its id. They stay on the disks until it is deleted."""
         self._listed: dict[str, set[str]] = {}
 
     def on_changed(self, group: Task) -> None:
@@ -34,7 +34,7 @@ class GroupChecks:
         # A folder that has dropped its copy no longer knows the files that had left the group.
         for folder in set(self._disks.folders) - {self._markers[copy.folder] for copy in group.copies}:
             for path, file in folder.files.items():
-                file.may_stay |= (file.task, path) in self._dropped
+                file.may_stay |= (file.task, usual_path(path)) in self._dropped
 
     def when_completed(self, group: Task) -> Iterator[str]:
         """Check the keepers at the moment of the commit. The user may have taken files away since they arrived."""
@@ -64,7 +64,9 @@ class GroupChecks:
 
     def when_finished(self) -> Iterator[str]:
         """Check a cluster in which nothing keeps the groups from completing."""
-        self._disks.touched_at.clear()
+        # Only the user's files may still differ.
+        touched = self._disks.touched_at
+        self._disks.touched_at = {place: at for place, at in touched.items() if _is_users(*place)}
         for group in self._groups.values():
             keepers = self._keepers(group) & self._running()
             if not (keepers and self.can_run(group)) or self._meets_other_group(group):
@@ -73,6 +75,11 @@ class GroupChecks:
                 yield f"a group does not complete: {group}"
             yield from self._incomplete(group, keepers, "is finished, but")
             copies = [copy for copy in group.copies if self._markers[copy.folder] in self._running()]
+            for copy in copies:
+                folder = self._markers[copy.folder]
+                users = {path for path in self._origin.entries(group) if _is_users(folder, path)}
+                if not copy.surplus and users != set(copy.kept.paths if copy.kept else ()):
+                    yield f"the kept files are not those of the user: {users} in {folder.name} of {group}"
             if any(copy.job for copy in copies):
                 yield f"a job does not end: {group}"
             wanted = len(self._running()) if group.spec.copies == "all" else int(group.spec.copies or 1)
@@ -140,11 +147,16 @@ class GroupChecks:
         if self._is_shared(folder):
             return []
         own = (path for path, file in folder.files.items() if file.task == group_id and not file.may_stay)
-        return [path for path in own if (group_id, path) not in self._dropped]
+        is_deleted = self._disks.wishes[group_id].is_deleted
+        return [path for path in own if is_deleted or (group_id, usual_path(path)) not in self._dropped]
 
 
 def _may_continue(group: Task) -> bool:
     return group.state is not TaskState.COMPLETED or any(copy.job for copy in group.copies)
+
+
+def _is_users(folder: Folder, path: str) -> bool:
+    return path in folder.files and not folder.files[path].task
 
 
 def _content(folder: Folder, path: str) -> bytes | None:

@@ -1,5 +1,6 @@
 """The judge of every file of a group that a node publishes, replaces or deletes."""
 
+import os
 import re
 import time
 from collections import defaultdict
@@ -46,7 +47,7 @@ class GroupDisks(Disks):
         (folder, path), group_id, content = place, TASK_ID.findall(source)[-1], target.read_bytes()
         self._note(f"publishes {folder.name}/{path} of {group_id}: {content[:8]!r}")
         self.on_event()
-        if not self.origin.commit_of(path if folder in self.keepers(group_id) else _without_number(path), content):
+        if not self.origin.commit_of(usual_path(path), content):
             self._fail(f"wrong bytes were published: {folder.name}/{path} of {group_id}")
         if old := folder.files.get(path):
             is_of_other_keeper = old.task not in (group_id, *self.removed) and folder in self.keepers(old.task)
@@ -55,6 +56,8 @@ class GroupDisks(Disks):
             elif is_of_other_keeper and old.content != content:
                 self._fail(f"a file of another group was overwritten: {folder.name}/{path} of {old.task}")
         folder.files[path] = File(content, group_id, time.time())
+        if (left := self._place_of(Path(source))) and not os.path.lexists(source):
+            del folder.files[left[1]]
         self.arrivals[folder.name, group_id, content] += 1
 
     def _on_deleted(self, path: Path) -> None:
@@ -65,22 +68,31 @@ class GroupDisks(Disks):
         self._note(f"deletes {folder.name}/{name} of {file.task}")
         if not file.task:
             self._fail(f"a file of the user was deleted: {folder.name}/{name}")
-        elif self.wishes[file.task].is_deleted:
+        elif self.wishes[file.task].is_deleted or self._is_inherited(folder, file):
             return
+        elif name != usual_path(name) and (file.task in self.removed or self._vouches_for(folder, usual_path(name))):
+            return  # A displaced file goes with its group, and when it has got its name.
         elif folder in self.keepers(file.task):
             self._fail(f"a keeper has lost a file: {folder.name}/{name} of {file.task}")
-        elif not any(self._vouches_for(other, _without_number(name)) for other in self.folders if other is not folder):
+        elif not any(self._vouches_for(other, usual_path(name)) for other in self.folders if other is not folder):
             self._fail(f"the last copy was deleted: {folder.name}/{name} of {file.task}")
+
+    def _is_inherited(self, folder: Folder, file: File) -> bool:
+        """Return whether the file's group is gone, and an heir may have given it up: by its deletion, or by leaving."""
+        heirs = self.visitors[folder] - {file.task}
+        has_left = (self.wishes[heir].is_deleted or folder not in self.keepers(heir) for heir in heirs)
+        return file.task in self.removed and any(has_left)
 
     def _vouches_for(self, folder: Folder, path: str) -> bool:
         """Return whether the folder has a version of the file, or may have had one when a proof was made."""
-        if (file := folder.files.get(path)) and self.origin.commit_of(path, file.content):
+        versions = (file for name, file in folder.files.items() if usual_path(name) == path)
+        if any(self.origin.commit_of(path, file.content) for file in versions):
             return True
         taken_at = self.touched_at.get((folder, path), 0)
         proofs = (at for where, _, at, _ in self._proofs if where is folder)
         return time.time() <= taken_at + CHECK_S and any(taken_at - CHECK_S <= at <= taken_at for at in proofs)
 
 
-def _without_number(path: str) -> str:
-    """A file gets a number if its name is taken in a folder that it only passes through."""
-    return re.sub(r"\.\d+$", "", path)
+def usual_path(path: str) -> str:
+    """A file waits in a hidden folder while another one has its name."""
+    return re.sub(r"^\.ariacluster-originals/\w+/", "", path)

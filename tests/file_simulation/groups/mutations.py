@@ -3,7 +3,7 @@
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
-from ariacluster_node.state import file_locations, keepers
+from ariacluster_node.state import file_commands, file_locations, keepers
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.parts import PartPublisher
 from ariacluster_node.storage.stored_files import StoredFiles
@@ -51,6 +51,13 @@ MUTATIONS = {
         "self._publisher.replaceable(row.path, head, own_name=row.name)",
         "fingerprint_of(os.lstat(target))",
         "a file of the user was overwritten",
+        "add rest change_file update rest",
+    ),
+    "edits-reported": Mutation(
+        file_commands._with_kept,
+        "kept is None or copy.surplus",
+        "True",
+        "the kept files are not those of the user",
         "add rest change_file update rest",
     ),
     "one-bad-file": Mutation(

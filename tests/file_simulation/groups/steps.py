@@ -147,12 +147,12 @@ class GroupSteps(Steps):
     # -- the end of a round -----------------------------------------------------------------------------------------
 
     def clear_the_way(self) -> None:
-        """Repair the source, and delete the user's files and those of removed groups."""
+        """Repair the source. The user's files and those of removed groups stay, because they must not block anything."""
         self._note("the user clears the way")
         self._origin.set_bad(set())
         for folder in self._disks.folders:
             for path, file in list(folder.files.items()):
-                if not file.task or file.task in self._disks.removed or file.may_stay:
+                if file.may_stay:
                     self._delete(folder, path)
 
     async def finish_all(self) -> None:

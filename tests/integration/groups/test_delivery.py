@@ -113,10 +113,10 @@ async def source() -> AsyncIterator[Source]:
         made.is_released.set()
 
 
-async def failed_file(node: Node, group: Any) -> str:
-    """Return the failed files as text, once the group has failed."""
-    await task_when(node, group, lambda found: found["status"] == "failed", "the group has failed")
-    return str(await ask(node, "GET", f"/tasks/{group['id']}/files?status=failed"))
+async def kept_files(node: Node, group: Any) -> list[str]:
+    """Return the names of the kept files, once the group has completed."""
+    await completed(node, group)
+    return [file["name"] for file in (await ask(node, "GET", f"/tasks/{group['id']}/files?status=kept"))["files"]]
 
 
 async def test_all_nodes_have_the_folder_once_it_is_settled(cluster: Cluster, source: Source) -> None:
@@ -145,11 +145,11 @@ async def test_delivery_to_all_completes_when_all_have_the_folder(cluster: Clust
 
 
 @pytest.mark.parametrize("downloader", [0, 1])
-async def test_taken_name_fails_until_it_is_free(cluster: Cluster, source: Source, downloader: int) -> None:
+async def test_taken_name_is_kept_until_it_is_free(cluster: Cluster, source: Source, downloader: int) -> None:
     a = cluster.nodes[0]
     mine = source.put(a, "config.json", b"[]")
     group = await source.add(a, node=cluster.nodes[downloader].name)
-    assert "config.json already exists with other content" in await failed_file(a, group)
+    assert await kept_files(a, group) == ["Model/config.json"]
     assert files_in(source.on(a)) == TREE | {"config.json": b"[]"}
     mine.unlink()
     await ask(a, "POST", f"/groups/{group['id']}/sync", {})
@@ -215,7 +215,7 @@ async def test_replacing_reaches_all_copies_and_spares_edits(cluster: Cluster, s
     edited = source.put(a, "config.json", b"edited")
     source.files["config.json"] = b"third"
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"replace": True})
-    assert "other content" in await failed_file(a, group)
+    assert await kept_files(a, group) == ["Model/config.json"]
     assert edited.read_bytes() == b"edited"
 
 
@@ -229,15 +229,14 @@ async def test_file_that_gives_way_leaves_the_group(cluster: Cluster, source: So
     assert files_in(source.on(a)) == {old: b"old"}
 
 
-async def test_sync_waits_for_a_repair_that_has_begun(cluster: Cluster, source: Source) -> None:
+async def test_edited_file_needs_neither_a_repair_nor_a_sync(cluster: Cluster, source: Source) -> None:
     a = cluster.nodes[0]
     group = await completed(a, await source.add(a, copies="all"))
     await source.kept_by(3, cluster.nodes)
     source.put(a, "config.json", b"edited")
-    await ask(a, "POST", f"/groups/{group['id']}/sync", {"dry_run": True})
-    await task_when(a, group, lambda found: found["delivering"], "the repair has begun")
-    assert (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["task"]["status"] != "completed"
-    assert "other content" in await failed_file(a, group)
+    synced = (await ask(a, "POST", f"/groups/{group['id']}/sync", {}))["task"]
+    assert (synced["status"], synced["reason_code"], synced["delivering"]) == ("completed", "copy.kept", False)
+    assert await kept_files(a, group) == ["Model/config.json"]
     await delete(a, group)
 
 

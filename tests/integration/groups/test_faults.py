@@ -22,7 +22,9 @@ from tests.integration.files.steps import (
     ask,
     completed,
     delete,
+    gone,
     mounted,
+    read,
     restart,
     run,
     share,
@@ -276,15 +278,45 @@ async def test_further_patterns_do_not_bring_back_a_deleted_file(cluster: Cluste
         (source.on(a) / name).unlink()
 
 
-async def test_group_completes_without_an_edited_file_that_you_exclude(cluster: Cluster, source: Source) -> None:
+async def test_edited_file_without_an_original_fails_only_for_a_new_keeper(cluster: Cluster, source: Source) -> None:
     a, b, _ = cluster.nodes
-    group = await completed(a, await source.add(a, deliver_to="all"))
-    (source.on(b) / "001.bin").write_bytes(b"edited")
-    await ask(a, "POST", f"/groups/{group['id']}/sync", {})
-    await failed(a, group)
+    group = await completed(a, await source.add(a))
+    (source.on(a) / "001.bin").write_bytes(b"edited")
+    source.statuses = {"001.bin": [404]}
+    source.files["new"] = b"new"
+    await completed(a, await source.add(a))
+    await ask(a, "POST", f"/tasks/{group['id']}/copy", {"node": b.name})
+    assert "001.bin was edited on the other nodes" in (await failed(a, group))["reason"]
     await ask(a, "POST", f"/groups/{group['id']}/sync", {"exclude": ["001.bin"]})
     await completed(a, group)
-    assert (files_in(source.on(a)), (source.on(b) / "001.bin").read_bytes()) == (source.files, b"edited")
+    assert files_in(source.on(a)) == source.files | {"001.bin": b"edited"}
+    assert files_in(source.on(b)).keys() == source.files.keys() - {"001.bin"}
+
+
+@pytest.mark.slow
+async def test_move_to_a_keeper_with_an_edited_file_ends(cluster: Cluster, source: Source) -> None:
+    a, b, _ = cluster.nodes
+    source.files["large"] = bytes(LARGE)
+    group = await completed(a, await source.add(a))
+    await completed(a, await source.add(b))
+    (source.on(b) / "large").write_bytes(b"x" * LARGE)
+    await ask(a, "POST", f"/tasks/{group['id']}/move", {"node": b.name, "from": a.name})
+    await gone(source.on(a))
+    assert files_in(source.on(b)) == source.files | {"large": b"x" * LARGE}
+    assert await read(a, f"/tasks/{group['id']}/files/{len(source.files)}") == (200, source.files["large"])
+
+
+@pytest.mark.slow
+async def test_group_that_is_removed_as_it_completes_leaves_its_downloader(cluster: Cluster, source: Source) -> None:
+    a, b, _ = cluster.nodes
+    source.files["large"] = bytes(4 * LARGE)
+    group = await source.add(a, node=b.name)
+    async with asyncio.timeout(PATIENCE_S):
+        while (await ask(a, "GET", f"/tasks/{group['id']}"))["status"] != "completed":
+            pass
+    await ask(a, "DELETE", f"/tasks/{group['id']}")
+    await gone(source.on(b))
+    assert files_in(source.on(a)) == source.files
 
 
 async def test_edit_on_one_keeper_does_not_keep_the_file_from_a_new_one(cluster: Cluster, source: Source) -> None:
@@ -294,7 +326,7 @@ async def test_edit_on_one_keeper_does_not_keep_the_file_from_a_new_one(cluster:
     (source.on(a) / "001.bin").write_bytes(b"x")
     source.files["new"] = b"new"
     await source.add(b)
-    assert f"On {a.name}:" in (await failed(a, group))["reason"]
+    assert (await completed(a, group))["reason"].startswith(f"{a.name} has kept your files")
     assert files_in(source.on(b)) == source.files
     async with aiohttp.request("GET", f"http://{a.address}{link}") as response:
         assert await response.read() == source.files["000.bin"]
@@ -303,8 +335,7 @@ async def test_edit_on_one_keeper_does_not_keep_the_file_from_a_new_one(cluster:
 async def test_copy_that_cannot_arrive_leaves_the_group_usable(cluster: Cluster, source: Source) -> None:
     a, b, _ = cluster.nodes
     group = await completed(a, await source.add(a))
-    source.on(b).mkdir()
-    (source.on(b) / "001.bin").write_bytes(b"mine")
+    (source.on(b) / "001.bin").mkdir(parents=True)
     await ask(a, "POST", f"/tasks/{group['id']}/copy", {"node": b.name})
 
     def has_failed_copy(found: Any) -> bool:
@@ -312,7 +343,7 @@ async def test_copy_that_cannot_arrive_leaves_the_group_usable(cluster: Cluster,
 
     assert "001.bin" in (await task_when(a, group, has_failed_copy, "the copy has failed"))["transfers"][0]["reason"]
     assert await share(a, group, file=2)
-    (source.on(b) / "001.bin").unlink()
+    (source.on(b) / "001.bin").rmdir()
     await ask(a, "POST", f"/tasks/{group['id']}/retry")
     await completed(a, group)
     assert files_in(source.on(b)) == source.files

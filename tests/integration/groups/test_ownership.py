@@ -1,12 +1,19 @@
-"""The nodes update and delete the unchanged files that they wrote, whichever download that was."""
+"""The nodes update and delete the unchanged files that they wrote, whichever download that was, and keep all others."""
+
+import shutil
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.integration.files.steps import ask, gone
-from tests.support.nodes import Cluster
+from ariacluster_node.storage.interface import ORIGINALS
+from tests.integration.files.steps import ask, gone, restart, task_when
+from tests.support import nodes
+from tests.support.cli import ariacluster
+from tests.support.nodes import Cluster, Node
 from tests.support.servers.hub import Hub
 
-from .test_keepers import MODEL, add, cluster, model, stored
+from .test_keepers import MODEL, add, cluster, completed, model, stored
 
 __all__ = ["cluster", "model"]
 
@@ -14,12 +21,28 @@ pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 
 EVERYWHERE = {"deliver_to": "all"}
 LATER = MODEL | {"config.json": b'{"version": 2}'}
+EDIT = {"config.json": b"[]"}
+"""It has the size of the original, so only its bytes give it away."""
+
+
+def folder(node: Node, model: Hub) -> Path:
+    return node.downloads / model.repository.removeprefix("org/")
+
+
+def edit(node: Node, model: Hub) -> None:
+    folder(node, model).mkdir(exist_ok=True)
+    (folder(node, model) / "config.json").write_bytes(EDIT["config.json"])
+
+
+def keeping(result: dict[str, Any]) -> list[str]:
+    """Return the nodes that have kept files."""
+    return sorted(place["node"]["name"] for place in result["task"]["locations"] if place["kept_files"])
 
 
 async def delete_everywhere(cluster: Cluster, model: Hub, group_id: str) -> None:
     await ask(cluster.nodes[0], "DELETE", f"/tasks/{group_id}?data=true")
     for node in cluster.nodes:
-        await gone(node.downloads / model.repository.removeprefix("org/"))
+        await gone(folder(node, model))
 
 
 async def test_files_are_replaced_and_deleted_after_the_list_was_tidied(cluster: Cluster, model: Hub) -> None:
@@ -29,4 +52,85 @@ async def test_files_are_replaced_and_deleted_after_the_list_was_tidied(cluster:
     model.commit(LATER)
     second = await add(nas, model, defaults=EVERYWHERE, replace=True)
     assert [stored(nas, model), stored(laptop, model)] == [LATER, LATER]
+    assert model.resolved == sorted([*MODEL, "config.json"]), "unchanged files are not downloaded again"
     await delete_everywhere(cluster, model, second["task"]["id"])
+
+
+async def test_older_versions_stay_until_the_printed_advice_is_followed(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    first = await add(nas, model, defaults=EVERYWHERE)
+    await ask(nas, "DELETE", f"/tasks/{first['task']['id']}")
+    model.commit(LATER)
+    second = await add(nas, model, defaults=EVERYWHERE)
+    assert (second["task"]["reason_code"], keeping(second)) == ("copy.kept_older", [nas.name, laptop.name])
+    assert [stored(nas, model), stored(laptop, model)] == [MODEL, MODEL]
+    third = await completed(nas, f"/groups/{second['task']['id']}/sync", {"replace": True})
+    assert (keeping(third), stored(nas, model), stored(laptop, model)) == ([], LATER, LATER)
+
+
+@pytest.mark.parametrize("editor", [0, 1], ids=["downloader", "further keeper"])
+async def test_edited_file_is_reported_once_and_blocks_no_sync(cluster: Cluster, model: Hub, editor: int) -> None:
+    nas, edited, other = cluster.nodes[0], cluster.nodes[editor], cluster.nodes[1 - editor]
+    group = (await add(nas, model, defaults=EVERYWHERE | {"node": nas.name}))["task"]["id"]
+    edit(edited, model)
+    for files in (MODEL | {"shard": b"new"}, LATER | {"shard": b"new"}):
+        model.commit(files)
+        synced = await completed(nas, f"/groups/{group}/sync", {"replace": True})
+        assert (keeping(synced), stored(edited, model), stored(other, model)) == ([edited.name], files | EDIT, files)
+    history = await ask(nas, "GET", "/history?kind=files_kept")
+    assert [event["task"] for event in history].count(group) == 1
+    await ask(nas, "DELETE", f"/tasks/{group}?data=true")
+    await gone(folder(other, model), folder(edited, model) / "shard", edited.downloads / ORIGINALS / group)
+    assert stored(edited, model) == EDIT
+
+
+@pytest.mark.parametrize("action", ["copy", "move"])
+async def test_new_keeper_gets_the_original_of_an_edited_file(cluster: Cluster, model: Hub, action: str) -> None:
+    nas, laptop = cluster.nodes
+    group = (await add(nas, model, defaults={"node": nas.name}))["task"]
+    edit(nas, model)
+    await ask(nas, "POST", f"/tasks/{group['id']}/{action}", {"node": laptop.name})
+    await task_when(nas, group, lambda found: found["status"] == "completed", "the files have arrived")
+    if action == "move":
+        await task_when(nas, group, lambda found: len(found["locations"]) == 1, "the files have left")
+    assert (stored(nas, model), stored(laptop, model)) == (MODEL | EDIT if action == "copy" else EDIT, MODEL)
+
+
+@pytest.mark.slow
+async def test_watch_says_that_a_file_was_kept(cluster: Cluster, model: Hub) -> None:
+    nas = cluster.nodes[0]
+    group = (await add(nas, model, defaults={"copies": "all"}))["task"]["id"]
+    edit(nas, model)
+    ran = await ariacluster("group", "sync", group, "--watch", url=nas.address)
+    assert ran.code == 0 and f"{nas.name} has kept your files" in ran.out, ran
+    ran = await ariacluster("task", "verify", group, url=nas.address)
+    assert ran.code == 1 and "! kept" in ran.out, ran
+
+
+@pytest.mark.slow
+async def test_sleeping_keeper_deletes_all_files_of_a_group_that_was_added_again(cluster: Cluster, model: Hub) -> None:
+    nas, laptop = cluster.nodes
+    model.commit({f"part-{number}": bytes(number) for number in range(150)})
+    first = await add(nas, model, defaults=EVERYWHERE)
+    await laptop.stop()
+    await ask(nas, "DELETE", f"/tasks/{first['task']['id']}?data=true")
+    second = (await add(nas, model, defaults=EVERYWHERE))["task"]
+    await restart(cluster, laptop)
+    await task_when(nas, second, lambda found: len(found["locations"]) == 2, "the laptop has caught up")
+    assert len(stored(laptop, model)) == 150
+    await delete_everywhere(cluster, model, second["id"])
+
+
+@pytest.mark.slow
+async def test_reinstalled_machine_updates_and_deletes_its_model(tmp_path: Path, model: Hub) -> None:
+    async with nodes.cluster(tmp_path, 1) as alone:
+        [nas] = alone.nodes
+        await add(nas, model)
+        await nas.stop()
+        shutil.rmtree(nas.data)
+        await restart(alone, nas)
+        group = (await add(nas, model))["task"]["id"]
+        model.commit(LATER)
+        await completed(nas, f"/groups/{group}/sync", {"replace": True})
+        assert stored(nas, model) == LATER
+        await delete_everywhere(alone, model, group)

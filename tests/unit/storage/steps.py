@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from ariacluster_node.storage.findings import Depth
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.storage.stored_files import Depth
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from tests.support.fakes.download_storage import MemorySource
 from tests.support.single_calls import discard, publish

@@ -56,6 +56,8 @@ async def test_older_version_is_replaced_only_on_request_and_never_after_an_edit
     await publish_as(folders, head, SECOND)
     assert (folders.root / "set/a").read_bytes() == b"xne"
     assert (folders.root / "set/sub/b").read_bytes() == (b"longer" if replaces else b"two")
+    await folders.files.delete(B)
+    assert below(folders.root).keys() == ({"set/a"} if head in (REPLACING, HEIR) else {"set/a", "set/sub/b"})
 
 
 @pytest.mark.parametrize("files", [FIRST, SECOND])
@@ -86,7 +88,7 @@ async def test_identical_file_of_the_user_is_not_replaced_later(folders: LocalDo
     write(folders.root, {"set/a": b"one"})
     await publish_as(folders, REPLACING, FIRST)
     await publish_as(folders, REPLACING, SECOND, changed_at=1)
-    assert below(folders.root) == on_disk(SECOND) | {"set/a": b"one"}
+    assert (folders.root / "set/a").read_bytes() == b"one"
 
 
 @pytest.mark.usefixtures("fates")

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.errors import Conflict, NotFound
+from ariacluster.domain.errors import NotFound
 from ariacluster.domain.name_conflicts import OTHER_CONTENT, Naming
-from ariacluster_node.storage.interface import BatchRequest, ManifestFile, NewFile, RowsRequest
+from ariacluster_node.storage.findings import Proof
+from ariacluster_node.storage.interface import ORIGINALS, BatchRequest, ManifestFile, NewFile, RowsRequest
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.parts import as_removed, digest_of_small
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.storage.stored_files import Proof
 
 from .steps import NODE, OTHER, A, B, Nodes, below, edit, faults, power_cuts, write
 from .test_manifests import NEW, forget, journals, work_until_compacted
@@ -29,8 +29,11 @@ SECOND: Files = {1: ("a", b"ONE"), 2: ("sub/b", b"longer")}
 
 async def publish(folders: LocalDownloadStorage, files: Files, group: str = A, changed_at: int = 0) -> dict[int, str]:
     """Publish a part in the folder `set` of a keeper, and return the codes of its errors."""
-    head = Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0))
-    return await publish_as(folders, head, files, changed_at)
+    return await publish_as(folders, head_of(group), files, changed_at)
+
+
+def head_of(group: str) -> Manifest:
+    return Manifest(id=group, task=group, naming=Naming(renames=False, group_depth=0))
 
 
 async def publish_as(
@@ -148,8 +151,24 @@ async def test_file_that_gets_another_number_stays_with_its_group(
     assert await folders.files.delete(A) == [] and below(folders.root) == {}
 
 
-async def test_taken_name_costs_one_file_and_is_noted_in_its_row(folders: LocalDownloadStorage) -> None:
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_file_waits_aside_until_its_name_is_free(folders: LocalDownloadStorage, is_restored: bool) -> None:
     write(folders.root, {"set/a": b"mine"})
+    assert await publish(folders, FIRST) == {}
+    head, page = head_of(A), range(1, 3)
+    assert (await folders.files.check_page(head, page)).kept == [1]
+    assert await folders.files.small_files(BatchRequest(A, [1])) == {1: b"one"}
+    assert below(folders.root) == on_disk(FIRST) | {"set/a": b"mine", f"{ORIGINALS}/{A}/set/a": b"one"}
+    (folders.root / "set/a").unlink()
+    if is_restored:
+        write(folders.root, {"set/a": b"one"})
+    findings = await folders.files.check_page(head, page)
+    assert (findings.kept, findings.faults, below(folders.root)) == ([], {}, on_disk(FIRST))
+    assert not (folders.root / ORIGINALS).exists()
+
+
+async def test_name_of_another_download_costs_one_file_and_is_noted_in_its_row(folders: LocalDownloadStorage) -> None:
+    await publish(folders, {1: ("a", b"mine")}, B)
     assert await publish(folders, FIRST) == {1: OTHER_CONTENT}
     row = (await folders.files.rows(RowsRequest(task=A))).rows[1]
     assert row.file.error.startswith(OTHER_CONTENT) and not row.file.path
@@ -180,9 +199,9 @@ async def test_new_version_does_not_replace_an_edited_file(folders: LocalDownloa
     await publish(folders, FIRST)
     edit(folders.root / "set/a", b"x")
     edit(folders.root / "set/sub/b")
-    assert await publish(folders, SECOND, changed_at=1) == {1: OTHER_CONTENT}
-    assert below(folders.root) == on_disk(SECOND) | {"set/a": b"xne"}
-    assert await faults(folders, A) == {1: Conflict}
+    assert await publish(folders, SECOND, changed_at=1) == {}
+    assert below(folders.root) == on_disk(SECOND) | {"set/a": b"xne", f"{ORIGINALS}/{A}/set/a": b"ONE"}
+    assert await folders.files.delete(A) == [] and below(folders.root) == {"set/a": b"xne"}
 
 
 async def test_batch_has_only_intact_files(folders: LocalDownloadStorage, tmp_path: Path) -> None:

@@ -17,9 +17,9 @@ import pytest
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.storage import stored_files
+from ariacluster_node.storage.findings import Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.storage.stored_files import Proof
 from tests.support.single_calls import discard
 
 from .steps import FILES, A, B, Nodes, below, content, download, edit, faults, refuse, write

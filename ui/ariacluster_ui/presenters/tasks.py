@@ -305,7 +305,8 @@ def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
 def _group_row(task: TaskResource) -> dict[str, Any] | None:
     if (group := task.group) is None:
         return None
-    return {"count": group.file_count, "states": group.files_by_status, "unsized": group.unsized_count}
+    row = {"count": group.file_count, "states": group.files_by_status, "unsized": group.unsized_count}
+    return row | {"kept": True} if any(place.kept_files for place in task.locations) else row
 
 
 def _reason(task: TaskResource) -> str:

@@ -7,6 +7,7 @@ const MIN_SEARCHED_FILES = 13; // fewer are seen at a glance
 const STATES = {
   failed: { icon: "x", tone: "error" },
   missing: { icon: "triangle-alert", tone: "error" },
+  kept: { icon: "shield", tone: "warn" },
   downloading: { icon: "arrow-down", tone: "accent" },
   pending: { icon: "clock", tone: "plain" },
   completed: { icon: "check", tone: "ok" },
@@ -40,12 +41,13 @@ export const GroupFiles = {
     // The number of the last file on each page before this one.
     pageEnds: () => (queryParams().get("after") || "").split("-").map(Number).filter(Boolean),
     view: ({ show, search, pageEnds }) => JSON.stringify({ show, q: search, after: pageEnds.at(-1) }),
-    // The node doesn't count the files that are downloading or missing.
+    // The node doesn't count the files that are downloading, missing or kept.
     counts: ({ task }) => ({ all: task.group.count, ...task.group.states }),
     tabs() {
       const uncounted = {
         downloading: this.task.status === "downloading",
         missing: this.task.copies.some((copy) => copy.state === "damaged"),
+        kept: this.task.group.kept,
       };
       return ["all", ...Object.keys(STATES)].filter((tab) => this.counts[tab] || uncounted[tab] || tab === this.show);
     },
@@ -80,8 +82,8 @@ export const GroupFiles = {
       setQuery({ after: pageEnds.join("-") });
       if (this.$el.getBoundingClientRect().top < 0) this.$el.scrollIntoView();
     },
-    link({ status, number }) {
-      return status === "completed" ? fileUrl(this.task.id, number) : "";
+    link({ status, number, done }) {
+      return status === "completed" || (status === "kept" && done) ? fileUrl(this.task.id, number) : "";
     },
     sizeText({ status, done, length }) {
       if (!length && status !== "completed") return ""; // the server hasn't told it yet
