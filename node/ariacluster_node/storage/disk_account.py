@@ -93,7 +93,7 @@ class DiskAccount:
 
     def check_write(self, folder: Path, length: int) -> None:
         """Raise `NoRoom` if these bytes would break `min_free`, because another program has taken their space. Blocking."""
-        available = self.measure(folder).free - self.min_free()
+        available = self._usable_bytes(folder)
         if length > max(0, available):
             raise self._no_room(folder, length, available)
 
@@ -136,10 +136,22 @@ class DiskAccount:
         needed = reservation.size + growth - reservation.arrived
         # The disk is measured last, so that bytes which arrive meanwhile count twice instead of not at all.
         reserved = sum(other.missing for other in self._others(reservation, device)) + self._neighbors_bytes(device)
-        return needed, self.measure(reservation.folders[0]).free - self.min_free() - reserved
+        return needed, self._usable_bytes(reservation.folders[0]) - reserved
+
+    def _usable_bytes(self, folder: Path) -> int:
+        disk = self.measure(folder)
+        return disk.free - self._min_free_on(folder, disk)
+
+    def _min_free_on(self, folder: Path, disk: DiskSpace) -> int:
+        """A further disk that is smaller than `min_free`, such as a small stick, could otherwise never get a file."""
+        return 0 if disk.total <= self.min_free() and not self._is_on_main_disk(folder) else self.min_free()
+
+    def _is_on_main_disk(self, folder: Path) -> bool:
+        return _device_of(folder) == _device_of(self._root)
 
     def _no_room(self, folder: Path, needed: int, available: int) -> NoRoom:
-        return NoRoom(needed, available, self.min_free(), is_main_disk=_device_of(folder) == _device_of(self._root))
+        min_free = self._min_free_on(folder, self.measure(folder))
+        return NoRoom(needed, available, min_free, is_main_disk=self._is_on_main_disk(folder))
 
 
 class Reservation:
