@@ -61,6 +61,7 @@ class Folder:
         """As the server has it; empty for the folder of the group."""
         self.number = number
         self.child_count = self.fingerprint = 0
+        self.has_subfolders = self.has_unsized_files = False
         self._tree = tree
         self._chars = 0
 
@@ -82,7 +83,9 @@ class Folder:
         if not from_top:
             self.child_count += 1
             self.fingerprint += hash(child.name)
-        self._tree.store(self.number, child._replace(name=path), rank)
+            self.has_subfolders |= child.is_folder
+        self.has_unsized_files |= child.size is None and not child.is_folder
+        self._tree.store(self.number, Child(path, *child[1:]), rank)
 
     def children(self) -> Iterator[Child]:
         """Yield the children that no other folder has linked to before. Their names are whole paths."""
@@ -206,7 +209,8 @@ class _Tree:
             if problem := problem_of(clean_path(child.name)):
                 self.walk.skip(child.name, problem)
             else:
-                self._enqueue(child.url, child.name, levels)
+                is_below = child.name.startswith(folder.path_of(""))
+                self._enqueue(child.url, child.name, levels if is_below else [])
         self._leave_loop(folder.path, levels)
 
     def _is_file(self, path: str) -> bool:

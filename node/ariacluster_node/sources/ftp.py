@@ -191,6 +191,7 @@ class _Client:
 
     async def _transfer(self, command: bytes, folder: Folder) -> bool:
         """Add the lines of a listing. Return False if it has none, or the server refuses and another command is left to try."""
+        self.is_out_of_step = True
         passive = await self._ask(b"PASV")
         if not (port := passive.port or (await self._ask(b"EPSV")).port):
             self._check(passive, b"PASV")
@@ -201,6 +202,7 @@ class _Client:
             reply = await self._ask(command)
             if reply.code >= 450 and self._commands[1:]:
                 return False
+            self.is_out_of_step = reply.code < 450  # After a plain refusal, no further reply is due.
             self._check(reply, command)
             async for _turn in in_turns(iter(reader.at_eof, True)):
                 async with asyncio.timeout(self._walk.session.timeout):

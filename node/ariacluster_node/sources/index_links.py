@@ -42,6 +42,9 @@ _ACTION = re.compile(
 
 _DOWNLOAD = re.compile(r"(?:^|[&;=])(?:download|dl|raw)(?:[&;=]|$)", re.IGNORECASE)
 
+_PLAIN = re.compile(r"(?!index\.)(\w(?:[\w.+~-]|%[0-9A-Fa-f]{2})*+)(/?)", re.ASCII)
+"""Fast path: most links are only the name of a child."""
+
 _SWITCHES = ("", "0", "1", "true", "false", "yes", "no")
 """`download=1` names no file."""
 
@@ -142,12 +145,16 @@ class PageLinks:
         self._folder = folder
         self._top = top
         self._is_generated = is_generated
+        is_plain = self._page.path.endswith("/") and names_in(self._page.path) == folder
+        self._plain_start = link_to(origin, self._page.path) if is_plain else ""
+        """The address to which a `_PLAIN` link is appended; empty if such links need all checks on this page."""
 
     def set_base(self, href: str) -> None:
         """Apply `<base href>`."""
         link = split(href)
         self._base = self._absolute(link)
         self._base_server = self.server_of(href)
+        self._plain_start = ""
 
     def server_of(self, href: str) -> str:
         """Return the server that a link leads to; empty for links such as `mailto:`."""
@@ -171,6 +178,9 @@ class PageLinks:
 
     def target_of(self, href: str, size: int | None) -> Found | FurtherPage | Elsewhere | None:
         """Return what a link leads to. None if it only sorts, or helps to navigate."""
+        if self._plain_start and (plain := _PLAIN.fullmatch(href)):
+            child = Child(decode(plain[1]), self._plain_start + href, bool(plain[2]), size)
+            return Found(child, _WORSE + (size is None), from_top=False)
         if not href or href.startswith("#") or not (server := self.server_of(href)):
             return None
         link = self._absolute(split(href))

@@ -16,7 +16,7 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.errors import GIVE_UP, GatewayError
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
@@ -27,6 +27,7 @@ from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.pages import CONNECTIONS, LimitReached, Page
 from ariacluster_node.sources.paths import folder_of, last_name, shown
 from ariacluster_node.sources.walk import Walk, check_pages, valid_size
+from ariacluster_node.state.retry import BAD_RESPONSE
 from ariacluster_node.system.concurrency import in_turns, run_all
 
 ACCEPT = {"Accept": "text/html, application/json;q=0.9, */*;q=0.1"}
@@ -151,6 +152,9 @@ class _Site:
             if not folder.child_count:
                 raise
             folder.skip_rest(error.message)
+        is_marked = decode(split(folder.url).path).endswith(f"/{folder.path.rpartition('/')[2]}/")
+        if folder.path and not (folder.child_count or is_marked) and extension_of(folder.path):
+            raise ListingFailed("listing.viewer")
         await self._examine_children(folder)
 
     async def _read_pages(self, folder: Folder) -> None:
@@ -224,10 +228,9 @@ class _Site:
 
     async def _examine_children(self, folder: Folder) -> None:
         """Find out which links lead to folders although they have no slash."""
-        has_marked_folders = False
-        async for child in in_turns(folder.children()):
-            has_marked_folders |= child.is_folder
-        suspects_left = 0 if has_marked_folders else MAX_SUSPECTS
+        if not folder.has_unsized_files:
+            return
+        suspects_left = 0 if folder.has_subfolders else MAX_SUSPECTS
         children = folder.children()
 
         def needs_request(child: Child) -> bool:
@@ -278,7 +281,8 @@ class _Site:
         try:
             return await self._walk.pages.fetch(url, method="HEAD")
         except GatewayError as error:
-            if error.status not in (400, 403, 405, 501):
+            # Small servers don't know HEAD, or answer it with a body, which breaks the response.
+            if error.code != BAD_RESPONSE or error.kind is FailureKind.THROTTLED:
                 raise
         return await self._walk.pages.fetch(url, wants=None)
 
@@ -308,9 +312,8 @@ class _Site:
                     continue
                 child = Child(entry.path, entry.url)
                 try:
-                    with closing(await walk.session.get(entry.url, {}, method="HEAD")) as response:
-                        head = Page(response, b"", lambda: None)
-                    if self._marks_folders and await self._is_folder(child, head):
+                    head = await self._head_for_size(entry.url)
+                    if await self._is_folder(child, head):
                         raise _UnmarkedFolder
                 except GatewayError as error:  # its download will show the error
                     if error.kind is FailureKind.THROTTLED or error.status in (405, 501):
@@ -323,6 +326,16 @@ class _Site:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SIZES_TIMEOUT_S):
                     await run_all(*(work() for _ in range(CONNECTIONS)))
+
+    async def _head_for_size(self, url: str) -> Page:
+        """Ask only once, because the size is not needed. A broken response may be the redirect of a folder, though."""
+        try:
+            with closing(await self._walk.session.get(url, {}, method="HEAD")) as response:
+                return Page(response, b"", lambda: None)
+        except GatewayError as error:
+            if error.code != BAD_RESPONSE or error.status != GIVE_UP:
+                raise
+        return await self._walk.pages.fetch(url, wants=None)
 
     def _with_size(self, child: Child, head: Page) -> Child:
         size = valid_size(head.size)

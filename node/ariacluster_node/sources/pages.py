@@ -37,6 +37,9 @@ GAP_AFTER_SUCCESS = 0.9
 FAILURES_TO_GIVE_UP = CONNECTIONS
 """After so many pages in a row have failed with all their retries, the others get one try each."""
 
+_UNPOOLED_BYTES = 33 * 1024 * 1024
+"""Large pages start with a buffer of this size, which costs nothing until it is written. glibc would keep smaller ones."""
+
 _NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
 
 Wants = Callable[[Response], bool]
@@ -178,12 +181,13 @@ class Pages:
             share.release()
             self._shares.discard(share)
 
-        with BytesIO() as body, ExitStack() as on_error:
+        with BytesIO(bytes(_UNPOOLED_BYTES if may_wait else 0)) as body, ExitStack() as on_error:
             on_error.callback(release)
             async for block in response.blocks():
                 await share.grow_to(weight * (body.tell() + len(block)), may_wait=may_wait)
                 self.count_received(body.write(block))
             on_error.pop_all()
+            body.truncate()
             return Page(response, body.getvalue(), release)
 
     def count_received(self, size: int) -> None:

@@ -62,6 +62,16 @@ def without_slashes_or_head(request: Request) -> Response:
     return without_slashes(request) if request.method == "GET" else Response(501)
 
 
+def with_a_body_for_head(request: Request) -> Response:
+    """mini_httpd sends the text of its redirect to any request."""
+    response = without_slashes(request)
+    if response.status != 301:
+        return response
+    return Response(
+        head=f"HTTP/1.1 302 Found\r\nLocation: {request.path}/\r\nConnection: close\r\n\r\n<html>Moved\n\n".encode()
+    )
+
+
 def without_slashes_or_redirects(request: Request) -> Response:
     return show(path_of(request), lambda path, _: f"/pub/{path}", head="<title>Index of /pub</title>")
 
@@ -148,6 +158,6 @@ SITES: dict[str, Script] = {
     for script in (
         plain, sorted_links, without_slashes, without_slashes_or_head, without_slashes_or_redirects, keys, iis,
         absolute_links, base_element, one_page_for_all, directory_lister, script_for_files, script_with_one_field,
-        file_manager, numbered_files, paginated,
+        file_manager, numbered_files, paginated, with_a_body_for_head,
     )
 }  # fmt: skip

@@ -98,6 +98,21 @@ async def test_refused_subfolder_is_not_taken_for_an_empty_one(monkeypatch: pyte
         assert "Permission denied" in await gap_in(server.url + "/")
 
 
+@pytest.mark.parametrize("reply", ["550 Permission denied", "421 Closing the connection"])
+async def test_each_refused_subfolder_is_named(monkeypatch: pytest.MonkeyPatch, reply: str) -> None:
+    async with ftp.scripted(FILE + b"type=dir; x\r\ntype=dir; y\r\ntype=dir; z\r\n") as server:
+        send, server.replies = server._send, {"MLSD": "150 OK"}
+
+        async def send_then_refuse(data: asyncio.StreamWriter, offset: int) -> bool:
+            await send(data, offset)
+            server.replies["CWD"] = reply
+            return False
+
+        monkeypatch.setattr(server, "_send", send_then_refuse)
+        found = await list_link(server.url + "/")
+    assert (found.file_count, [entry.path for entry in found.entries.skipped()]) == (1, ["x", "y", "z"])
+
+
 async def test_link_cannot_add_a_command() -> None:
     async with ftp.scripted(FILE) as server:
         with pytest.raises(ListingFailed, match="line breaks"):

@@ -202,6 +202,16 @@ async def test_link_that_is_not_understood_is_named() -> None:
     assert "?node=5" in skipped.reason and "secret" not in skipped.reason
 
 
+async def test_viewer_of_a_script_is_no_empty_folder() -> None:
+    script = site({"/d/": index("a", "?path=b.txt"), "/d/?path=b.txt": index("?path=b.txt&amp;raw=1")})
+    assert await partly_listed(script) == (["a"], SkippedEntry("b.txt", "listing.viewer", True))
+
+
+async def test_folder_without_a_slash_may_look_like_a_file() -> None:
+    script = site({"/d/": index("a.x", "s.x"), "/d/s.x": redirect("/d/s.x/"), "/d/s.x/": index("b.x")})
+    assert list(await listed(script)) == ["a.x", "s.x/b.x"]
+
+
 async def test_entry_on_another_server_is_missed() -> None:
     page = index("a", extra='<a href="//other.test/b.iso">b.iso</a>')
     assert await partly_listed(site({"/d/": page})) == (["a"], SkippedEntry("b.iso", "listing.elsewhere", True))
@@ -393,7 +403,7 @@ async def test_endless_listings_end(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "listing.endless" in await failure(lambda _: index("a", f"?page={next(numbers)}"))
     assert "listing.loop" in await failure(lambda _: index("a/", "b/"))
     assert "listing.long_path" in await failure(lambda _: index(f"{next(numbers)}/"))
-    monkeypatch.setattr(folder_tree, "MAX_FOLDERS", 200)
+    monkeypatch.setattr(folder_tree, "MAX_FOLDERS", 20)
     assert "listing.too_large" in await failure(lambda _: index(f"{next(numbers)}/", "b/"))
     monkeypatch.setattr(walk, "MAX_ENTRIES", 2)
     assert "listing.too_many" in await failure(lambda _: index("a", "b", "c"))
