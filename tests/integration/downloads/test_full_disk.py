@@ -81,6 +81,11 @@ async def test_node_restarts_on_a_full_disk_and_deletes_files(tmp_path: Path, la
         await gone(node.downloads / "large.bin")
         if lacking == "inodes":
             await asyncio.to_thread(empty, node.data.parent)
+
+        async def has_no_problem() -> bool:
+            return not (await ask(node, "GET", "/status"))["problems"]
+
+        await until(has_no_problem, "the node has room again", timeout=PATIENCE_S)
         await download(node, origin.url("/bytes/1000/small.bin"))
 
 
