@@ -20,7 +20,7 @@ MUTATIONS = {
     ),
     "all-keepers-awaited": Mutation(
         file_locations.is_delivered,
-        " and not is_awaited(task, folders)",
+        " and not is_due",
         "",
         "is completed, but a keeper lacks files",
         "add rest add rest update rest",
