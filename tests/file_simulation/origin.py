@@ -103,7 +103,7 @@ class Origin:
     def is_right(self, path: str, entry: Entry, content: bytes | None) -> bool:
         """Return whether the bytes are those of the entry. An index may have got newer ones since it was listed."""
         if entry.checksum:
-            return content == self._links[entry.url][1]
+            return content is not None and entry.checksum == f"sha-256={hashlib.sha256(content).hexdigest()}"
         return self.commit_of(path, content) >= int(entry.version)
 
     def _publish(self, name: str, path: str) -> Entry:

@@ -8,7 +8,8 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.stored_files import READ_BYTES, LocalFile
+from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.stored_files import READ_BYTES
 
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""

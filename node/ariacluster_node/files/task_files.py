@@ -34,7 +34,8 @@ from ariacluster_node.storage.interface import (
     Source,
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS
-from ariacluster_node.storage.stored_files import LocalFile, StoredFiles
+from ariacluster_node.storage.open_files import LocalFile
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.response_budget import fitting
 
 HEADERS_TIMEOUT_S = 3.0

@@ -10,7 +10,7 @@ from ariacluster.credential_detection import redact_url, secret_fields
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, Skipped, SkippedEntry, StoredListing
-from ariacluster.domain.task import GroupSpec, Task, TaskSpec
+from ariacluster.domain.task import GroupSpec, Task, TaskSpec, TaskState
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import SkippedResource
@@ -199,6 +199,8 @@ class Plan:
     def __post_init__(self) -> None:
         if self.replaces:
             self.draft.replace_asked_at = self.draft.listed_at
+        elif self.known and self.known.state is TaskState.CANCELED:  # Canceling has withdrawn the earlier request.
+            self.draft.replace_asked_at = 0
 
     @property
     def group(self) -> GroupSpec:

@@ -10,7 +10,6 @@ On FAT and exFAT, which have no ctime, it only saves routine checks from reading
 
 import asyncio
 import errno
-import hashlib
 import os
 import posixpath
 import time
@@ -43,6 +42,7 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
+from ariacluster_node.storage.open_files import LocalFile, StoredFile
 from ariacluster_node.storage.parts import PartPublisher, digest_of_small, without_place
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
@@ -87,64 +87,6 @@ class _Emptied(NamedTuple):
     folder: PurePosixPath
     dir: str
     group_depth: int | None
-
-
-class LocalFile:
-    """An open file, which stays readable when it is renamed or removed."""
-
-    def __init__(self, descriptor: int) -> None:
-        self.descriptor = descriptor
-
-    async def read(self, offset: int, length: int) -> bytes:
-        """Return up to `length` bytes, none only at the end of the file. `Unavailable` if the disk fails."""
-        # In a thread, not with sendfile: on a slow disk that blocks the event loop, which the whole node needs.
-        return await _read(self.pread, offset, length)
-
-    def pread(self, offset: int, length: int) -> bytes:
-        """The same, but blocking."""
-        return os.pread(self.descriptor, length, offset)
-
-    async def is_deleted(self) -> bool:
-        return not (await _read(os.fstat, self.descriptor)).st_nlink
-
-    def close(self) -> None:
-        os.close(self.descriptor)
-
-
-class StoredFile(LocalFile):
-    """An open finished file. Reading raises `changed` in place of bytes that are not those of its download."""
-
-    def __init__(self, descriptor: int, entry: ManifestFile, changed: Callable[[], Conflict]) -> None:
-        super().__init__(descriptor)
-        self.entry = entry
-        self.status = os.fstat(descriptor)
-        self.fingerprint = fingerprint_of(self.status)
-        self.matches_fingerprint = self.fingerprint == entry.fingerprint
-        self.is_trusted = self.matches_fingerprint and has_ctime(self.status)
-        """True if its blocks need no verification when they are read."""
-        self.matches_mtime = is_unchanged(self.status, entry.size, entry.modified)
-        self._changed = changed
-        self._block = (-1, b"")
-
-    def is_untouched(self) -> bool:
-        """Return whether the file still has the fingerprint with which it was opened."""
-        return fingerprint_of(os.fstat(self.descriptor)) == self.fingerprint
-
-    def pread(self, offset: int, length: int) -> bytes:
-        number, at = divmod(offset, BLOCK_BYTES)
-        if number != self._block[0]:
-            data = super().pread(offset, length)
-            if self.is_trusted and self.is_untouched():
-                return data
-            if not (digest := self.entry.digests[number * DIGEST_BYTES :][:DIGEST_BYTES]):
-                if is_unchanged(os.fstat(self.descriptor), self.entry.size, self.entry.modified):
-                    return data
-                raise self._changed()
-            block = super().pread(offset - at, min(BLOCK_BYTES, self.entry.size - offset + at))
-            if hashlib.sha256(block).digest() != digest:
-                raise self._changed()
-            self._block = number, block
-        return self._block[1][at : at + length]
 
 
 class StoredFiles:

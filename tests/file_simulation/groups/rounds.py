@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 import pytest
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster_node.state.commands import Proposal, Remove
+from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.state_machine import ApplyResult
 from tests.file_simulation.disks import Folder
 from tests.file_simulation.rounds import Round
@@ -51,10 +51,9 @@ class GroupRound(Round):
         return bool(task.result) or task.state in (*FINAL, TaskState.PAUSED) or not self._checks.can_run(task)
 
     def _judge_commit(self, proposal: Proposal, applied: ApplyResult) -> None:
-        for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
-            if isinstance(command, Remove) and outcome is None:
-                self._disks.removed.add(command.task)
         for before, after in applied.changes:
+            if before and not after:  # The user has removed it, or a sync has folded it into its twin.
+                self._disks.removed.add(before.id)
             if after:
                 copies = [f"{one.folder[:4]} {one.state} {one.job.name} {one.surplus=}" for one in after.copies]
                 self.note(f"{after.id} is {after.state}: {copies}")
