@@ -10,12 +10,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
+from aiohttp import web
 
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
 from ariacluster_node.aria2.interface import Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
+from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.node import Node
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.raft.thread import RaftThread
@@ -60,6 +62,8 @@ class Machine:
         self.network = 0
         self.log_disk = PowerDisk(random.Random(home.latency()))
         self.node: HomeNode | None = None
+        self.join: tuple[str, ...] = ()
+        """The addresses that a new node asks to admit it. Without any, it is a member from the start."""
         self.asleep_since: float | None = None
         self.woke_at = 0.0
         self._stops_clock = True
@@ -74,6 +78,16 @@ class Machine:
         """Whether it is awake, and its node is neither starting nor stopping."""
         node = self.node
         return bool(node and node.wiring.replica.status and self.asleep_since is None and not node.is_leaving)
+
+    def new_downloader(self, node: "HomeNode") -> "Downloader":
+        return Downloader(node)
+
+    def small_files(self) -> SmallFileClients:
+        return FakeSmallFiles(self.home.origin.small_files).open
+
+    def gauge(self) -> FakeMachine:
+        """Return what measures this machine and its disk."""
+        return FakeMachine()
 
     def reaches(self, other: "Machine") -> bool:
         return self.network == other.network and self.asleep_since is None and other.asleep_since is None
@@ -131,21 +145,27 @@ class HomeNode(Node):
         data, downloads = machine.folder / "data", machine.folder / "downloads"
         data.mkdir(parents=True, exist_ok=True)
         settings = Settings(
-            data=str(data), dir=str(downloads), allow_local=True, node_timeout=NODE_TIMEOUT_S, machine=machine.kind
+            data=str(data),
+            dir=str(downloads),
+            allow_local=True,
+            node_timeout=NODE_TIMEOUT_S,
+            machine=machine.kind,
+            join=machine.join,
         )
         super().__init__(settings, cast(Any, SimpleNamespace(status=lambda _: None)))
         self.machine, self.home = machine, machine.home
         self.process = SleepingProcess(machine.name, self._on_kill)
         self.sockets: Sockets | None = None
+        self.api: web.Server | None = None
+        """Started for the first command that a user runs."""
         self.is_leaving = False
         self.peers = self._peer_client = Peers(self)  # type: ignore[assignment]
         self.peers.unreachable = cast(Any, self)
-        self.downloader = _Downloader(self)
+        self.downloader = machine.new_downloader(self)
         self._node_id, self._admission, self._peer_addresses = machine.id, cast(Any, None), PeerAddresses()
         self._consensus_socket = cast(Any, SimpleNamespace(fileno=lambda: 0, getsockname=lambda: ("", 8001)))
         self._peer_tls = PeerTls(identity_of(machine.id))
-        # The simulation has no joins, so Raft trusts all machines from the start, whatever the member list says.
-        self._peer_tls.trust(certificates_of(other.id for other in self.home.machines.values()))
+        self.trust_all()
         self._data_folder = DataFolder(data)
         self._storage = LocalDownloadStorage(downloads, machine.id, data, machine.name)
         self._storage._folder.problem()  # which finds the marker
@@ -160,15 +180,16 @@ class HomeNode(Node):
             peer_addresses=self._peer_addresses,
             discovery=None,
             lister=self.home.origin.lister,
-            small_files=FakeSmallFiles(self.home.origin.small_files).open,
+            small_files=machine.small_files(),
             origin_probe=FakeOriginProbe(),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),
-            create_machine=lambda _: FakeMachine(),
+            create_machine=lambda _: machine.gauge(),
             current_address=None,
         )
         me = Member(
             id=machine.id,
+            certificate=identity_of(machine.id).certificate,
             name=machine.name,
             address=machine.name,
             port=8000,
@@ -180,11 +201,15 @@ class HomeNode(Node):
             folder_marker=self._storage.files.folder,
         )
         # The first machine creates the log, and has admitted the others.
-        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
+        admitted = None if machine.join else msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         self.wiring.replica.knows_time.clear()
         self.main = self.process.spawn(self.run())
+
+    def trust_all(self) -> None:
+        """Let Raft trust all machines, whatever the member list says, because most of them never ask to join."""
+        self._peer_tls.trust(certificates_of(other.id for other in self.home.machines.values()))
 
     def __contains__(self, address: str) -> bool:
         """Return whether reports to this address are lost."""
@@ -268,7 +293,7 @@ class _Clock:
     boot_time = now
 
 
-class _Downloader(FakeDownloader):
+class Downloader(FakeDownloader):
     """Writes a piece a second, and continues after those that it finds. The last piece of a long download has to wait."""
 
     def __init__(self, node: HomeNode) -> None:

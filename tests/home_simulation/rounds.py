@@ -54,6 +54,8 @@ class Round(Timeline):
     """`script`: the machines by the first letters of their kinds, then steps with an optional machine, as in
     `sl sleep:b add:a`. By default, the seed chooses them."""
 
+    machine_class = Machine
+
     def __init__(self, seed: int, steps: int = 40, script: Sequence[str] = ()) -> None:
         rng = self._rng = random.Random(seed)
         self.loop = SleepingLoop(random.Random(rng.random()))
@@ -81,7 +83,7 @@ class Round(Timeline):
             asyncio.Runner(loop_factory=lambda: self.loop) as runner,
         ):
             for name, kind in zip("abcdefg", self._kinds, strict=False):
-                self.machines[name] = Machine(self, name, KINDS[kind], Path(top).resolve() / name)
+                self.machines[name] = self.machine_class(self, name, KINDS[kind], Path(top).resolve() / name)
             self._simulate(patch)
             runner.run(self._play_until_broken())
         if self._broken.done():

@@ -5,6 +5,7 @@ import random
 from collections.abc import Container
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -74,6 +75,10 @@ class Cluster:
         return list(await self.request("GET", f"/tasks?limit=1000&fresh={str(fresh).lower()}", via=via))
 
     def log(self, event: str) -> None:
-        """Write to `soak.log`, in a form that you can sort together with the logs of the nodes."""
-        with (self.lab.folder / "soak.log").open("a") as file:
-            file.write(f"timestamp={datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ} {event}\n")
+        log_event(self.lab.folder, event)
+
+
+def log_event(folder: Path, event: str) -> None:
+    """Write to `soak.log`, in a form that you can sort together with the logs of the nodes."""
+    with (folder / "soak.log").open("a") as file:
+        file.write(f"timestamp={datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ} {event}\n")

@@ -1,0 +1,1 @@
+"""Plays the year of `tests/year` on simulated machines."""
