@@ -51,7 +51,7 @@ def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bo
 
 
 def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
-    """Return whether the folder waits for the task, and a request has named no other."""
+    """Return whether the folder waits for the task, and a request has named it and no other."""
     if not is_wanted_in(task, folder, folders):
         return False
     named = target_folders(task, folders)
@@ -62,7 +62,7 @@ def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
     # A keeper that was added later is the target of that request. Keepers that `copies` has chosen are nobody's target.
     new_keepers = [copy.folder for copy in task.copies if copy.job is CopyJob.DELIVERY and not copy.arrived_at]
     is_one_of_several = folder in named and len(named) > 1
-    return new_keepers == [folder] and not is_one_of_several
+    return folder in new_keepers and not is_one_of_several
 
 
 def _other_holders(task: Task, me: Member, folders: Folders) -> set[str]:

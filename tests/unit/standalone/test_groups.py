@@ -158,6 +158,15 @@ def test_further_keeper_finishes_its_copy_from_the_server() -> None:
     assert cluster.settle() == "ab"
 
 
+def test_further_keeper_takes_over_although_the_first_one_waits_too() -> None:
+    cluster = running_on_b(deliver_to="b")
+    cluster.apply(sync(cluster.task, "a"))
+    cluster.apply(c.Assign("t", cluster.task.attempt + 1, "b", ""))
+    alone = Alone(cluster)
+    alone.lose()
+    assert alone.runs
+
+
 @pytest.mark.parametrize("fields", [{"deliver_to": "b", "copies": "all"}, {"deliver_to": "all"}])
 def test_one_of_many_keepers_goes_to_the_server_only_on_request(fields: dict[str, Any]) -> None:
     alone = Alone(running_on_b(**fields))
