@@ -37,7 +37,7 @@ class Wish:
     versions: Versions
     needs_nobody: bool
     """The computer knows of the wish, so it must fulfill it even if it reaches no other."""
-    side: str = UNSURE
+    side: str
     is_in_doubt: bool = False
     """A removal came later, or may be carried out later."""
     may_lose_files: bool = False
@@ -77,16 +77,22 @@ class Judge:
         """Note a request before it is sent. Even one that fails may have an effect."""
         self._recent_wishes.append(wish)
         self._deleted -= set(self.places_of(wish.place.model))
+        self._compare_with_removals(wish)
 
     def on_accepted(self, wish: Wish, side: str) -> None:
-        wish.side = side
+        """`side`: that of the computer after the request."""
+        if side != wish.side:
+            wish.side = UNSURE
+            self._compare_with_removals(wish)
+        if not wish.is_in_doubt:
+            self.owed.append(wish)
+
+    def _compare_with_removals(self, wish: Wish) -> None:
         for removal in self._recent_removals:
-            is_in_order = removal.side == side != UNSURE
+            is_in_order = removal.side == wish.side != UNSURE
             if wish.place in removal.places and not is_in_order:
                 wish.is_in_doubt = True
                 wish.may_lose_files |= removal.with_data
-        if not wish.is_in_doubt:
-            self.owed.append(wish)
 
     def before_removal(self, places: Collection[Place], *, with_data: bool) -> None:
         for wish in (*self.owed, *self._recent_wishes):
@@ -137,10 +143,6 @@ class Judge:
         kept |= {path: max(version, kept.get(path, 0)) for path, version in wish.versions.items()}
         if not wish.is_in_doubt and wish.versions == wish.place.model.versions:
             self._unlisted.discard(wish.place)  # The new download has inherited all files.
-
-    def may_be_removed(self, wish: Wish) -> bool:
-        """Return whether a removal may have taken the download from the list, also one that came just before."""
-        return wish.is_in_doubt or (wish.side == UNSURE and any(wish.place in r.places for r in self._recent_removals))
 
     def check_everywhere(self, wish: Wish) -> Iterator[str]:
         """Check all computers at the moment when `--copies all --watch` has exited with 0 in a complete home."""

@@ -276,6 +276,7 @@ class Life:
 
     async def empty(self, place: Place) -> None:
         place.computer.empty_disk()
+        await asyncio.sleep(AT_ONCE_S / 2)  # The other nodes have yet to hear of it.
         del self._full[place.computer]
 
     # -- time passes ---------------------------------------------------------------------------------------------
@@ -317,7 +318,7 @@ class Life:
         """Start a command with `--watch`, and return when it has printed its download. It goes on in the background."""
         side = await self._side(computer)
         reaches_target = computer not in self._away and side == CLUSTER
-        wish = Wish(target, target.model.versions, needs_nobody=computer is target.computer or reaches_target)
+        wish = Wish(target, target.model.versions, needs_nobody=computer is target.computer or reaches_target, side=side)
         self._ask(Place(computer, target.model))
         self._ask(target)
         self.judge.on_request(wish)
@@ -331,7 +332,7 @@ class Life:
         finally:
             waiting.cancel()
         if accepted.is_set():
-            self.judge.on_accepted(wish, side if side == await self._side(computer) else UNSURE)
+            self.judge.on_accepted(wish, await self._side(computer))
 
     async def _follow(self, computer: Computer, wish: Wish, command: Sequence[str], accepted: asyncio.Event) -> None:
         lines, fills, was_full = [], self._fills, bool(self._full)
@@ -351,7 +352,7 @@ class Life:
         if code == 0 and "--copies" in command and not lacks_space and self._absences == absences:
             self._report(self.judge.check_everywhere(wish))
         is_for_other = computer is not wish.place.computer
-        may_fail = lacks_space or self.judge.may_be_removed(wish) or (is_for_other and not accepted.is_set())
+        may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")
 
@@ -435,7 +436,9 @@ class Life:
         """Repeat the check until it finds nothing. A problem that lasts for this long breaks a promise."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        while (problems := await check()) and loop.time() < began + seconds:
+        while problems := await check():
+            if loop.time() > began + seconds:
+                break
             await asyncio.sleep(1 + (loop.time() - began) / 10)
         self._report(problems)
 

@@ -12,7 +12,7 @@ MUTATIONS = {
         "task.id not in self._targets",
         "True",
         "--watch has exited with 0",
-        "add:a rest fill:b add:b wait wait",
+        "add:b rest leave:b wait wait wait add_for_nas:b wait wait",
     ),
     "take-over": Mutation(
         ownership.must_take_over,
