@@ -318,7 +318,10 @@ class Life:
         """Start a command with `--watch`, and return when it has printed its download. It goes on in the background."""
         side = await self._side(computer)
         reaches_target = computer not in self._away and side == CLUSTER
-        wish = Wish(target, target.model.versions, needs_nobody=computer is target.computer or reaches_target, side=side)
+        needs_nobody = computer is target.computer or reaches_target
+        if "sync" in command and target.model in self._everywhere:
+            needs_nobody = False  # The computer may keep the model only because of `--copies all`.
+        wish = Wish(target, target.model.versions, needs_nobody, side)
         self._ask(Place(computer, target.model))
         self._ask(target)
         self.judge.on_request(wish)

@@ -21,6 +21,13 @@ MUTATIONS = {
         "doesn't finish its own folder",
         "add:a add:b leave:b stay",
     ),
+    "requested-update": Mutation(
+        ownership._is_requested,
+        "return ",
+        "return False and ",
+        "doesn't finish its own folder",
+        "add:a add:b rest update:a add:b leave:b stay",
+    ),
     "nas-goes-on": Mutation(
         ownership.must_take_over,
         "return all(",
