@@ -359,6 +359,8 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     changed_at: int = 0
     kept: KeptFiles | None = None
     """For a keeper of a group. These files don't make the copy damaged."""
+    is_requested: bool = False
+    """For a keeper of a group: a user has asked for the pending sync on or for this folder in particular."""
 
 
 class Seeding(IntEnum):

@@ -365,6 +365,8 @@ class Groups:
         target = plan.target if self._new_keepers(plan) else None
         is_stuck = plan.known.state in INACTIVE or self._is_cut_off(plan.known)
         must_run = bool(target or plan.twins) or plan.changes_files or is_stuck
+        if not target and (target := self._waiting_keeper(plan, must_run)):
+            must_run = True
         if must_run:
             plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
         # A user may have edited the group while it was listed.
@@ -380,6 +382,20 @@ class Groups:
             await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
+
+    def _waiting_keeper(self, plan: Plan, must_run: bool) -> str | None:
+        """Return the request's target, or else this node, if it keeps an earlier version and waits for the next one.
+
+        The cluster must know of that request, because this keeper goes on from the server if it loses the others.
+        """
+        assert plan.known is not None
+        target = plan.target or self.replica.node_id
+        named = named_folders(target, self._folders)
+        copy = plan.known.copy_in(named[0]) if len(named) == 1 else None
+        if copy is None or copy.surplus or copy.is_requested or not copy.arrived_at:
+            return None
+        is_leaving = any(other.replaces == copy.folder for other in plan.known.copies)
+        return target if (must_run or copy.job) and not is_leaving else None
 
     def _is_cut_off(self, group: Task) -> bool:
         """Return whether this node has no leader, and waits for files of the group from other nodes."""

@@ -429,11 +429,14 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
     """
     assert own.listing is not None
     unknown = [copy for copy in own.copies if not (known.copy_in(copy.folder) or base.copy_in(copy.folder))]
-    if not is_retried and own.spec.group == base.spec.group and not unknown:
+    # The cluster may know a new keeper already, as a folder that the files only pass through.
+    added = _keepers(own) - _keepers(base)
+    if not is_retried and own.spec.group == base.spec.group and not (unknown or added):
         return known
     if known.listing is None or own.listing.listed_at > known.listing.listed_at:
         known = replace(known, spec=replace(known.spec, group=own.spec.group))
-    known = without_files(cluster, replace(known, copies=(*known.copies, *unknown)), own.updated_at)
+    known = replace(known, copies=(*known.copies, *unknown))
+    known = without_files(cluster, keepers.with_keepers(known, sorted(added - _keepers(known))), own.updated_at)
     state = known.state if known.state in (PAUSED, CANCELED) else TaskState.PENDING
     return replace(known, state=state, outdated_attempt=max(known.attempt, own.outdated_attempt))
 
@@ -493,6 +496,10 @@ def _is_leaving(task: Task, cluster: ClusterState) -> bool:
 
 def _user_jobs(task: Task) -> set[str]:
     return {copy.folder for copy in task.copies if copy.job is CopyJob.USER}
+
+
+def _keepers(group: Task) -> set[str]:
+    return {copy.folder for copy in group.copies if not copy.surplus}
 
 
 def _holders(task: Task) -> set[str]:

@@ -57,12 +57,16 @@ def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
     named = target_folders(task, folders)
     if task.listing is None:
         return named == [folder]
-    if keeping_folders(task, folders) == [folder]:
+    if keeping_folders(task, folders) == [folder] or _is_requested(task, folder):
         return True
     # A keeper that was added later is the target of that request. Keepers that `copies` has chosen are nobody's target.
     new_keepers = [copy.folder for copy in task.copies if copy.job is CopyJob.DELIVERY and not copy.arrived_at]
     is_one_of_several = folder in named and len(named) > 1
     return folder in new_keepers and not is_one_of_several
+
+
+def _is_requested(group: Task, folder: str) -> bool:
+    return any(copy.is_requested and copy.folder == folder for copy in group.copies)
 
 
 def _other_holders(task: Task, me: Member, folders: Folders) -> set[str]:

@@ -190,6 +190,7 @@ def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
 
 
 def _without_job(copy: Copy) -> Copy:
+    copy = replace(copy, is_requested=False)
     if copy.state is CopyState.PARTIAL:
         # Either it becomes whole, or its files go. A keeper that has only missed a sync must not lose them.
         return copy if copy.job is CopyJob.DELIVERY and copy.arrived_at else keepers.dismissed(copy)

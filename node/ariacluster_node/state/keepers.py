@@ -42,6 +42,15 @@ def with_keepers(group: Task, added: Collection[str]) -> Task:
     return replace(group, copies=tuple(copies.values()))
 
 
+def with_request(group: Task, targets: Collection[str]) -> Task:
+    """Return the group after a sync for these folders, which become keepers."""
+    group = with_keepers(group, targets)
+    if len(targets) != 1:
+        return group
+    copies = (replace(copy, is_requested=True) if copy.folder in targets else copy for copy in group.copies)
+    return replace(group, copies=tuple(copies))
+
+
 def with_targets(group: Task, targets: Collection[str]) -> Task:
     """Return the group after an edit of `deliver_to`. An earlier target stays a keeper if it has ever had all files."""
     copies = []
@@ -61,6 +70,7 @@ def with_downloader(group: Task, folder: str) -> Task:
 def dismissed(copy: Copy) -> Copy:
     """Return the copy of a folder that is no longer a keeper. It is dropped once a keeper has proved to have its files."""
     delivered = bool(copy.arrived_at)
+    copy = replace(copy, is_requested=False)
     return replace(copy, job=CopyJob.NONE, replaces="", error="", surplus=True, arrived_at=0, delivered=delivered)
 
 
@@ -76,6 +86,7 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
             partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
             partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
+            partial = replace(partial, is_requested=copy.is_requested)
         else:
             partial = replace(partial, left_out=copy.left_out)
         copies.append(partial)

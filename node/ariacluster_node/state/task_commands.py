@@ -374,7 +374,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         if twin_id != task.id and (twin := state.tasks.get(twin_id)) and _is_same_group(twin.spec, new):
             task = keepers.with_keepers(task, keeping_folders(twin, folders))
             state.drop(twin)
-    _run_again(state, keepers.with_keepers(task, named_folders(command.deliver_to, folders)), at)
+    _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders)), at)
     return _pause(state, state.tasks[task.id], Pause(task.id), at) if is_paused else None
 
 

@@ -167,6 +167,28 @@ def test_further_keeper_takes_over_although_the_first_one_waits_too() -> None:
     assert alone.runs
 
 
+@pytest.mark.parametrize("target", ["a", "b"])
+def test_keeper_takes_an_update_over_only_if_it_was_requested_for_it(target: str) -> None:
+    cluster = kept_by_a_and_b()
+    cluster.apply(sync(cluster.task, target))
+    cluster.apply(sync(cluster.task, listed_at=3))
+    cluster.download_on("b")
+    alone = Alone(cluster)
+    alone.lose()
+    assert alone.runs == (target == "a")
+    cluster.settle()
+    assert not any(copy.is_requested for copy in cluster.task.copies)
+
+
+def test_keeper_that_was_added_alone_stays_one_although_it_runs_the_group_meanwhile() -> None:
+    cluster = GroupCluster()
+    alone = Alone(cluster)
+    alone.apply(sync(cluster.task, "b"))
+    cluster.apply(c.Assign("t", 1, "b", ""))
+    alone.hand_over()
+    assert cluster.keepers() == "ab"
+
+
 @pytest.mark.parametrize("fields", [{"deliver_to": "b", "copies": "all"}, {"deliver_to": "all"}])
 def test_one_of_many_keepers_goes_to_the_server_only_on_request(fields: dict[str, Any]) -> None:
     alone = Alone(running_on_b(**fields))
