@@ -62,7 +62,7 @@ class Machine:
         self.network = 0
         self.log_disk = PowerDisk(random.Random(home.latency()))
         self.node: HomeNode | None = None
-        self.join: tuple[str, ...] = ()
+        self.join: list[str] = []
         """The addresses that a new node asks to admit it. Without any, it is a member from the start."""
         self.asleep_since: float | None = None
         self.woke_at = 0.0

@@ -54,7 +54,7 @@ class Round(Timeline):
     """`script`: the machines by the first letters of their kinds, then steps with an optional machine, as in
     `sl sleep:b add:a`. By default, the seed chooses them."""
 
-    machine_class = Machine
+    machine_class: type[Machine] = Machine
 
     def __init__(self, seed: int, steps: int = 40, script: Sequence[str] = ()) -> None:
         rng = self._rng = random.Random(seed)

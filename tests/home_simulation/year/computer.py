@@ -73,7 +73,7 @@ class YearMachine(Machine):
         self.log_disk = PowerDisk(random.Random(self.home.latency()))
         self._installations += 1
         self.id = f"{self.name * 12}{self._installations:04}"
-        self.join = (f"{join.name}:8000",)
+        self.join = [f"{join.name}:8000"]
         self.start()
         for machine in self.home.machines.values():
             machine.running.trust_all()
