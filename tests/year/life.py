@@ -292,24 +292,24 @@ class Life:
         """Bring everybody home, make room, resume all downloads, and wait until all work has ended."""
         self.note("STEP everything heals")
         await self._heal()
+        await self._until(self._check_united, PATIENCE_S)
+        await asyncio.sleep(1)  # The leader gives `--copies all` its keepers.
+        keepers = self._keepers(await self._tasks(self.nas))
+        for place in dict.fromkeys(keepers):
+            if keepers.count(place) > 1:
+                await self._join_groups(place)
         await self._until(self._check_at_rest, PATIENCE_S)
         self._paused.clear()
         self._absences_at_rest = self._absences
-        keepers = self._keepers(await self._tasks(self.nas))
-        self.judge.on_rest(keepers)
-        if shared := [place for place in keepers if keepers.count(place) > 1]:
-            await self._join_groups(shared[0])
+        self.judge.on_rest(self._keepers(await self._tasks(self.nas)))
 
     # -- parts of steps ------------------------------------------------------------------------------------------
 
     async def _join_groups(self, place: Place) -> None:
         """Add a model again where two groups have met, which must leave one."""
         await self.add(place)
-        await self._until(self._check_at_rest, PATIENCE_S)
         if len(await self._kept_groups(place)) > 1:
             self.fail(f"one folder has two groups: {place}")
-        else:
-            await self.rest()
 
     async def _add(self, computer: Computer, target: Place, *options: str) -> None:
         await self._watch(computer, target, "add", *self.origin.link_of(target.model), *options)

@@ -190,7 +190,8 @@ class Groups:
         """Find the plan's `twins`, and give it their patterns and their number of copies."""
         if not known.spec.urls:  # Two lists with one name have different links.
             return
-        keepers, folders = set(self._keepers(plan)), self._folders
+        folders = self._folders
+        keepers = set(folders if plan.spec.copies == ALL else self._keepers(plan))
         for other in self._groups_like(self.credentials.decrypt(known.spec)):
             shares_keeper = not keepers.isdisjoint(keeping_folders(other, folders))
             if other.id != known.id and other.spec.path == known.spec.path and shares_keeper:
