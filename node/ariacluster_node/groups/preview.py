@@ -38,8 +38,9 @@ class Tree:
 
 def holders_of(keepers: Collection[str], copies: Copies | None, nodes: Sequence[Candidate]) -> list[Candidate]:
     """Return a node for each of these folders, and for those that `copies` will add. Nodes that haven't reported their disk
-    are left out."""
-    known = {node.view.member.folder: node for node in nodes if node.view.report and not node.view.member.witness}
+    are left out, and so are absent ones: a laptop that has left with a full disk must not block the others."""
+    present = (node for node in nodes if node.view.online and node.view.report)
+    known = {node.view.member.folder: node for node in present if not node.view.member.witness}
     others = sorted((node for folder, node in known.items() if folder not in keepers), key=lambda node: -node.free)
     further = len(others) if copies == ALL else max(0, int(copies or 0) - len(keepers))
     return [*(known[folder] for folder in keepers if folder in known), *others[:further]]

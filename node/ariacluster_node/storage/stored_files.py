@@ -685,7 +685,10 @@ class StoredFiles:
         status = await _read(path.lstat)
         row = replace(row, size=status.st_size, modified=status.st_mtime_ns)
         if row.size <= BLOCK_BYTES:
-            return NewFile(row, await _read(path.read_bytes))
+            content = await _read(path.read_bytes)
+            # Publishing writes the file anew, so a folder of small files would otherwise take its space twice.
+            await in_thread("storage.cannot_delete", path.unlink)
+            return NewFile(row, content)
         incoming = await self.incoming_folder(head.task, posixpath.dirname(posixpath.join(head.dir, row.name)))
         if incoming.is_relative_to(self._folder.staging):
             return NewFile(row, path)

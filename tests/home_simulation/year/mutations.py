@@ -1,8 +1,10 @@
 """Mutations that each take one safeguard out of a function of the program. The year must notice all of them."""
 
 from ariacluster.cli.task_watch import Watch
+from ariacluster_node.groups import preview
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.standalone import local_changes, ownership
+from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.manifests import Owner
 from tests.file_simulation.mutations import Mutation
 
@@ -62,6 +64,27 @@ MUTATIONS = {
         "return False and ",
         "files are left|exited with 0|failed for no reason",
         "add:a rest tidy:a add:a",
+    ),
+    "twins-everywhere": Mutation(
+        Groups._absorb_twins,
+        "plan.spec.copies == ALL",
+        "False",
+        "failed for no reason",
+        "leave:b wait add:b stay add:a rest update:a stay add_everywhere:a wait wait",
+    ),
+    "absent-full-disk": Mutation(
+        preview.holders_of,
+        "node.view.online and ",
+        "",
+        "failed for no reason",
+        "add:a add:b rest fill:b wait leave:b wait wait empty:b update:a",
+    ),
+    "min-free": Mutation(
+        DiskAccount._usable_bytes,
+        " - self._min_free_on(folder, disk)",
+        "",
+        "min_free is broken",
+        "sleep:b wait add_everywhere:a stay fill:b wait wait wake:b wait wait",
     ),
     "twins": Mutation(
         Groups._absorb_twins,

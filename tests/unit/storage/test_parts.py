@@ -259,3 +259,10 @@ async def test_names_that_differ_in_case_do_not_replace_each_other(
     assert below(folders.root) == {"set/readme": b"one"}
     await folders.files.delete(A)
     assert below(folders.root) == {}
+
+
+async def test_small_download_takes_its_space_only_once(folders: LocalDownloadStorage, tmp_path: Path) -> None:
+    (staged := tmp_path / "complete").write_bytes(b"one")
+    file = await folders.files.staged_file(head_of(A), ManifestFile(name="set/a", size=0, modified=0), staged)
+    assert await folders.files.publish_part(head_of(A), {1: file}) == {}
+    assert (folders.root / "set/a").read_bytes() == b"one" and not staged.exists()
