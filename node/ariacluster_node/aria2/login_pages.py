@@ -80,7 +80,10 @@ def _obstacle_after_redirect(asked: Url, reached: Url, page: str, has_little_tex
     if _SINGLE_SIGN_ON.search(reached.query):
         return Obstacle.LOGIN
     new_host = reached.host if reached.host != asked.host else ""
-    named = _obstacle_at(f"/{new_host}{reached.path}")
+    named = _obstacle_at(f"/{new_host}{reached.path}/{reached.query.partition('=')[0]}")
+    is_home_page = not (new_host or reached.path.strip("/"))
+    if is_home_page and _LOGIN_FIELD.search(page):
+        return Obstacle.LOGIN  # Many sites send a guest to their home page, which has the form.
     # The query of `/login?next=/file` may be encoded twice.
     leads_back = len(asked.path) > 1 and unquote(asked.path) in unquote(unquote(reached.query))
     is_form = has_little_text or bool(_LOGIN_FIELD.search(page) or _POST_FORM.search(page))

@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import StoredListing, numbers_of_page
 from ariacluster.domain.member import Member
@@ -196,11 +196,15 @@ class Arrivals:
         """Store the group's files page by page. The listing has their paths if a removal has already taken the manifest."""
         tops: list[str] = []
         for index in range(len(listing.pages)):
-            stored = (await self._stored_files.look(group.id, numbers_of_page(index))).files
+            stored, faults, _ = await self._stored_files.look(group.id, numbers_of_page(index))
+            # The command may move or delete its files, so it must not get those that the user has put there or edited.
+            kept = {
+                number for number, row in stored.items() if row.is_displaced or isinstance(faults.get(number), Conflict)
+            }
             paths = [
-                stored[number].usual_path if number in stored else f"{group.spec.path}/{entry.path}"
+                stored[number].path if number in stored else f"{group.spec.path}/{entry.path}"
                 for number, entry in (await self._listings.page(listing, index)).items()
-                if not entry.is_dropped
+                if not (entry.is_dropped or number in kept)
             ]
             await finish_in_thread(self._queue.add_page, key, index, paths)
             if paths:

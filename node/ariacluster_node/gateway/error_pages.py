@@ -43,6 +43,11 @@ _SOME_HTML = re.compile(rb"\A\s*+(?:<!--|\Z)|" + _TAG, re.I)
 _API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\s*:|(?:<\?xml[^>]*>\s*)?<Error>)')
 """The start of an error message in JSON, or in the XML of S3-compatible servers."""
 
+_REFUSAL = re.compile(
+    rb"unauthori[sz]ed|forbidden|access ?denied|authenticat|logged.in|log.?in required|invalid.token", re.I
+)
+"""Makes such a message an error even if the link may lead to any answer of an API."""
+
 _FILE_CONTENT = re.compile(rb"[\0-\x08\x0e-\x1a]|%PDF-")
 """Not in any page. Readers of PDF skip what a script has printed before the file."""
 
@@ -81,8 +86,10 @@ def is_page(
     if is_binary(name):
         if size < PAGE_BYTES and (has_tags or is_error or 0 < size < expected_size // 10):
             return True
-    elif extension in _PAGE_EXTENSIONS or is_named:
+    elif is_named:
         return False
+    elif extension in _PAGE_EXTENSIONS:
+        return is_error and size <= MESSAGE_BYTES and bool(_REFUSAL.search(head))
     is_message = 0 < size <= MESSAGE_BYTES and extension not in _TEXT_EXTENSIONS
     if media_type in HTML:
         may_have_tags = extension in _TEXT_EXTENSIONS or head.startswith(b"<?xml")

@@ -74,6 +74,8 @@ def test_small_file_that_is_a_page(task: tuple[str, int], head: bytes, page: boo
         ("genes.fasta", "text/html", 90_000, b">chr1", False),
         ("scan.nii", "application/json", 17, b'{"error": "gone"}', True),
         ("reply.json", "application/json", 17, b'{"error": "gone"}', False),
+        ("297334", "application/json", 25, b'{"error": "Unauthorized"}', True),
+        ("status", "application/json", 17, b'{"message": "up"}', False),
         ("menu.vue", "text/plain", 64, b"<script>", False),
         ("a.pdf", "application/pdf", 640, b"<br>Notice\n%PDF-1.4", False),
     ],
