@@ -19,6 +19,6 @@ async def test_disks_are_right_after_random_faults(tmp_path: Path, monkeypatch: 
 
 async def test_disks_are_right_after_a_short_year(tmp_path: Path) -> None:
     trip = "add:a add:b leave:b stay edit:b update:b stay come_home:b"
-    full_disk = "add:a:2 fill_up:a wait empty:a close_lids:b stay"
+    full_disk = "add:a:2 fill_up:a wait empty:a close_lids:b stay rest"
     new_machine = "reinstall:b update:b rest leave:b wait delete:b"
     assert await play_year(tmp_path, seed=1, steps=f"{trip} {full_disk} {new_machine}".split()) == []

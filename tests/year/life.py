@@ -69,6 +69,8 @@ class Life:
     """The places for which or from which somebody has ever asked."""
     _unasked_traffic: dict[Place, int] = field(default_factory=dict)
     """For the models that a laptop on a trip has no reason to download: its traffic when it left."""
+    _seen_groups: set[tuple[str, str]] = field(default_factory=set)
+    """The names and ids of the groups that were listed at the last rest, or have been watched since."""
     _single_files: dict[str, bytes] = field(default_factory=dict)
     _watches: dict[asyncio.Task[None], Wish] = field(default_factory=dict)
 
@@ -301,7 +303,9 @@ class Life:
         await self._until(self._check_at_rest, PATIENCE_S)
         self._paused.clear()
         self._absences_at_rest = self._absences
-        self.judge.on_rest(self._keepers(await self._tasks(self.nas)))
+        tasks = await self._tasks(self.nas)
+        self._seen_groups = {(task["name"], task["id"]) for task in tasks}
+        self.judge.on_rest(self._keepers(tasks))
 
     # -- parts of steps ------------------------------------------------------------------------------------------
 
@@ -345,6 +349,8 @@ class Life:
             lines.append(line)
             if '"aria2_gid"' in line:
                 accepted.set()
+                [record] = _records(line)
+                self._seen_groups.add((wish.place.model.name, record.get("task", record)["id"]))
 
         code = await computer.run([*command, "--replace", "--watch", "-o", "ndjson"], on_line)
         told = _summary(lines[-1]) if lines else ""
@@ -356,6 +362,9 @@ class Life:
             self._report(self.judge.check_everywhere(wish))
         is_for_other = computer is not wish.place.computer
         may_fail = lacks_space or wish.is_in_doubt or (is_for_other and not accepted.is_set())
+        # See docs/known-problems.md: a group may be absorbed by its twin, or meet the twin's files after a trip.
+        has_twin = sum(name == wish.place.model.name for name, _ in self._seen_groups) > 1
+        may_fail |= has_twin and (wish.side != CLUSTER or " is failed " not in told)
         if code and not may_fail:
             self.fail(f"--watch has failed for no reason: {wish.place}, exit code {code}, {told}")
 
