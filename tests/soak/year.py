@@ -159,7 +159,9 @@ class _Origin:
         pages = {"": '<a href="docs/">docs/</a>    01-Jan-2024 00:00    -\n', "docs": ""}
         for path, version in model.versions.items():
             content = model.content(path, version)
-            self._server.put(f"/{model.name}/{path}", content)
+            # The server would put a new version into the responses that it is sending, which no client can notice.
+            self._server.put(blob := f"/blobs/{model.name}/{version}/{path}", content)
+            self._server.expire(f"/{model.name}/{path}", to=blob)
             folder, _, name = path.rpartition("/")
             pages[folder] += f'<a href="{name}">{name}</a>    01-Jan-{2000 + version} 00:00    {len(content)}\n'
         for folder, page in pages.items():
@@ -174,5 +176,5 @@ class _Origin:
 
     def traffic(self, computer: Computer, model: Model) -> int:
         assert isinstance(computer, _Computer)
-        served = self._server.served_to
-        return sum(served[f"/{model.name}/{path}"][computer.host.address] for path in model.versions)
+        blobs = (served for path, served in self._server.served_to.items() if path.startswith(f"/blobs/{model.name}/"))
+        return sum(served[computer.host.address] for served in blobs)

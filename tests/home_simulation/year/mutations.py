@@ -65,26 +65,19 @@ MUTATIONS = {
         "files are left|exited with 0|failed for no reason",
         "add:a rest tidy:a add:a",
     ),
-    "twins-everywhere": Mutation(
-        Groups._absorb_twins,
-        "plan.spec.copies == ALL",
-        "False",
-        "failed for no reason",
-        "leave:b wait add:b stay add:a rest update:a stay add_everywhere:a wait wait",
-    ),
     "absent-full-disk": Mutation(
         preview.holders_of,
         "node.view.online and ",
         "",
         "failed for no reason",
-        "add:a add:b rest fill:b wait leave:b wait wait empty:b update:a",
+        "add:a add:b rest fill_up:b wait leave:b wait wait empty:b update:a",
     ),
     "min-free": Mutation(
         DiskAccount._usable_bytes,
         " - self._min_free_on(folder, disk)",
         "",
         "min_free is broken",
-        "sleep:b wait add_everywhere:a stay fill:b wait wait wake:b wait wait",
+        "leave:b wait add_everywhere:a stay fill:b wait wait come_home:b wait wait",
     ),
     "twins": Mutation(
         Groups._absorb_twins,

@@ -146,12 +146,15 @@ async def test_model_of_a_removed_keeper_is_downloaded_again(tmp_path: Path, mod
         assert (keepers(synced), stored(nas, model)) == ([nas.name], MODEL)
 
 
-async def test_two_downloads_become_one_when_they_get_a_common_keeper(cluster: Cluster, model: Hub) -> None:
+@pytest.mark.parametrize("field", ["deliver_to", "copies"])
+async def test_two_downloads_become_one_when_they_get_a_common_keeper(cluster: Cluster, model: Hub, field: str) -> None:
     nas, laptop = cluster.nodes
     first = await add(nas, model, include=["*Q8*", "*.json"])
     second = await add(laptop, model, include=["*Q4*", "*.json"], defaults=HERE)
     model.commit(updated := MODEL | {"config.json": b"{1}"})
-    both = await add(nas, model, include=["*.json"], replace=True, defaults={"deliver_to": "all"})
-    assert (both["task"]["id"], keepers(both)) == (second["task"]["id"], [nas.name, laptop.name])
-    assert (await nas.get(f"/tasks/{first['task']['id']}"))[0] == 404
+    both = await add(nas, model, include=["*.json"], replace=True, defaults={field: "all"})
+    # The download that the request's target keeps goes on; of several, the one with the later listing.
+    kept, absorbed = (second, first) if field == "deliver_to" else (first, second)
+    assert (both["task"]["id"], keepers(both)) == (kept["task"]["id"], [nas.name, laptop.name])
+    assert (await nas.get(f"/tasks/{absorbed['task']['id']}"))[0] == 404
     assert [stored(nas, model), stored(laptop, model)] == [updated, updated]
