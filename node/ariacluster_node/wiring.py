@@ -61,6 +61,7 @@ from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
+from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
@@ -270,7 +271,13 @@ class Wiring:
             settings,
             before_first_cluster=self.home_networks.record_first,
         )
-        self.standalone = Standalone(replica, self.local_node, adapters.data_folder, clock)
+        self.standalone = Standalone(
+            replica,
+            self.local_node,
+            adapters.data_folder,
+            clock,
+            lambda known, own: merge_listings(self.listings, known, own),
+        )
         self.cluster_merge = ClusterMerge(
             self.local_node,
             replica,

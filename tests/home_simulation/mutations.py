@@ -86,8 +86,8 @@ MUTATIONS = {
     ),
     "sync-alone": Mutation(
         _with_sync,
-        "own.listing.listed_at > known.listing.listed_at",
-        "False",
+        "known = replace(known, spec=replace(known.spec, group=own.spec.group))",
+        "pass",
         "a sync is lost",
         "sl add_group:b wait cut:b wait add_group:a update:b wait",
     ),

@@ -4,7 +4,7 @@ The node hands over whole tasks, as in a merge (`state/merge_rules.py`). If the 
 version stays, and gets what the user and the download have changed here: a three-way merge.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
@@ -14,7 +14,18 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import has_same_route, with_links
 from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import (
+    NO_DATA,
+    Copy,
+    CopyJob,
+    CopyState,
+    GroupSpec,
+    Result,
+    Task,
+    TaskState,
+    spec_hash,
+    spec_size,
+)
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.ownership import Reach
@@ -63,10 +74,11 @@ from ariacluster_node.state.file_locations import (
     is_delivered,
     is_wanted_in,
     other_keepers,
+    short_hash,
     target_folders,
 )
 from ariacluster_node.state.history import History
-from ariacluster_node.state.merge_rules import task_hash
+from ariacluster_node.state.merge_rules import recency, task_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
 
@@ -251,6 +263,10 @@ class LocalTable:
             return command.task in self.state.removed_ids
         if isinstance(command, Assign):  # This node may have decided that while it was the leader.
             return command.node == self._me.id and self.runs(task)
+        if isinstance(command, Remove) and command.data and task.copy_in(self._me.folder) is None:
+            # This node has nothing to delete, and must not delete the files of others.
+            has_files_elsewhere = any(copy.arrived_at for copy in task.copies) or bool(_holders(task))
+            return self.is_own(task) and not has_files_elsewhere
         return self.is_own(task)
 
     def _claimed_by(self, command: Command) -> Task | None:
@@ -327,9 +343,21 @@ def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
         state.next_seq += 1
 
 
-def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me: str) -> Iterator[Command]:
+def diverged_groups(change: LocalChange, cluster: ClusterState) -> tuple[GroupSpec, GroupSpec] | None:
+    """Return the cluster's and the local version of a group if both sides have synced it, and they have yet to be merged."""
+    own, known = change.task, cluster.tasks.get(change.base.id)
+    if own is None or known is None or known.handed_over == task_hash(own):
+        return None
+    if own.spec.group and known.spec.group and change.base.spec.group not in (own.spec.group, known.spec.group):
+        return known.spec.group, own.spec.group
+    return None
+
+
+def hand_over_commands(
+    changes: Iterable[LocalChange], cluster: ClusterState, me: str, merged: Mapping[str, GroupSpec] = {}
+) -> Iterator[Command]:
     """Yield the commands for each change of the node `me` that the cluster lacks. If an `ImportTask` is refused as a
-    conflict, the task has changed once more: ask again."""
+    conflict, the task has changed once more: ask again. `merged`: by task id, the merge of its `diverged_groups`."""
     for change in changes:
         base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
         had_other_lock = cluster.lock and change.login_digest != _login_digest(cluster)
@@ -338,8 +366,8 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
         if change.dismissed and known and known.result and known.result.manifest == change.dismissed:
             yield from (StopSeeding(base.id), Dismiss(base.id))  # it may have got copies or share links meanwhile
         elif own is None and known is not None and change.with_data and _is_shared(base, known, cluster, me):
-            if known.handed_over != task_hash(base):
-                left = replace(_without_copy(known, cluster, me), handed_over=task_hash(base))
+            if known.handed_over != (deletion := short_hash((task_hash(base), me))):
+                left = replace(_without_copy(known, cluster, me), handed_over=deletion)
                 yield ImportTask(left, replaces=task_hash(known))
         elif own is None and known is not None:
             yield Remove(base.id, change.with_data)
@@ -347,12 +375,15 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
             # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left.
             yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
         elif known is None or known.handed_over != task_hash(own):
-            task = (
-                own
-                if known is None or _replaces(change, own, known, cluster, me)
-                else _merged(change, own, cluster, me)
-            )
+            task = _with_listing(own, merged[own.id]) if own.id in merged else own
+            if known is not None and not _replaces(change, own, known, cluster, me):
+                task = _merged(replace(change, task=task), task, cluster, me)
             yield ImportTask(replace(task, handed_over=task_hash(own)), replaces=task_hash(known))
+
+
+def _with_listing(own: Task, group: GroupSpec) -> Task:
+    """Return the local version of a group with a merged listing, which none of its attempts has downloaded."""
+    return replace(own, spec=replace(own.spec, group=group), outdated_attempt=own.attempt)
 
 
 def _is_shared(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
@@ -423,7 +454,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
 
 
 def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_retried: bool) -> Task:
-    """Return the cluster's version of a group with the keepers of both sides and the later listing.
+    """Return the cluster's version of a group with the keepers of both sides and the newer listing.
 
     It runs again if a user has synced or retried it here, or if it is to get a keeper.
     """
@@ -433,7 +464,7 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
     added = _keepers(own) - _keepers(base)
     if not is_retried and own.spec.group == base.spec.group and not (unknown or added):
         return known
-    if known.listing is None or own.listing.listed_at > known.listing.listed_at:
+    if known.listing is None or known.spec.group == base.spec.group or recency(own.listing) > recency(known.listing):
         known = replace(known, spec=replace(known.spec, group=own.spec.group))
     known = replace(known, copies=(*known.copies, *unknown))
     known = without_files(cluster, keepers.with_keepers(known, sorted(added - _keepers(known))), own.updated_at)

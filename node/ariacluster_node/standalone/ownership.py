@@ -38,16 +38,32 @@ def concerns(task: Task, me: Member, folders: Folders) -> bool:
 
 def is_kept_elsewhere(task: Task, me: Member, folders: Folders) -> bool:
     """Return whether the task is a group that only other nodes have and want. This one would download all of it again."""
-    return task.listing is not None and not concerns(task, me, folders) and bool(_other_holders(task, me, folders))
+    return task.listing is not None and not concerns(task, me, folders) and bool(other_holders(task, me, folders))
 
 
 def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bool:
-    """Return whether the task is meant only for this node, and all nodes that have its files or run it are lost."""
+    """Return whether this node downloads a task itself, because all nodes that have its files or run it are lost."""
     if task.state in (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED) or task.assigned_to == me.id:
         return False
-    if not (is_only_target(task, me.folder, folders) and me.may_run(task.spec.node, task.spec.tags.items())):
+    if not (is_wanted_in(task, me.folder, folders) and me.may_run(task.spec.node, task.spec.tags.items())):
         return False
-    return all(node in reach.lost_since for node in _other_holders(task, me, folders))
+    holders = other_holders(task, me, folders)
+    if not all(node in reach.lost_since for node in holders):
+        return False
+    return is_only_target(task, me.folder, folders) or _relieves_sleepers(task, me, holders, folders, reach)
+
+
+def _relieves_sleepers(task: Task, me: Member, holders: set[str], folders: Folders, reach: Reach) -> bool:
+    """Return whether this always-on node was receiving an unfinished task from machines that have gone to sleep."""
+    members = {member.id: member for folder in folders.values() for member in folder.members}
+    copy = task.copy_in(me.folder)
+    # A copy or a move waits for the node that has the files, because the server may have others by now.
+    if task.state is TaskState.COMPLETED or (copy and copy.job is CopyJob.USER):
+        return False
+    if not holders or not all(node in members and members[node].sleeps for node in holders):
+        return False
+    receivers = [server for server in working_servers(members, me, reach) if is_wanted_in(task, server.folder, folders)]
+    return _is_chosen(task, me, receivers)
 
 
 def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
@@ -69,7 +85,7 @@ def _is_requested(group: Task, folder: str) -> bool:
     return any(copy.is_requested and copy.folder == folder for copy in group.copies)
 
 
-def _other_holders(task: Task, me: Member, folders: Folders) -> set[str]:
+def other_holders(task: Task, me: Member, folders: Folders) -> set[str]:
     """Return the other nodes that run the task, or have its partial or finished files."""
     nodes = {task.node if task.state in ASSIGNED else task.data_node}
     for copy in task.copies:
@@ -96,7 +112,11 @@ def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders)
     able = [server for server in servers if server.may_run(task.spec.node, task.spec.tags.items())]
     if keepers := [server for server in able if is_wanted_in(task, server.folder, folders)]:
         able = keepers
-    elif _other_holders(task, me, folders):
+    elif other_holders(task, me, folders):
         return False
-    # The servers can't agree on anything now, so each computes the same choice (rendezvous hashing).
-    return bool(able) and max(able, key=lambda server: short_hash((task.id, server.id))).id == me.id
+    return _is_chosen(task, me, able)
+
+
+def _is_chosen(task: Task, me: Member, servers: list[Member]) -> bool:
+    """The servers can't agree on anything now, so each computes the same choice (rendezvous hashing)."""
+    return bool(servers) and max(servers, key=lambda server: short_hash((task.id, server.id))).id == me.id

@@ -2,18 +2,19 @@
 
 import asyncio
 import secrets
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, NoQuorum, StartFailed, Unavailable, UnknownOutcome
-from ariacluster.domain.task import Task
+from ariacluster.domain.errors import AriaClusterError, Conflict, NoQuorum, StartFailed, Unavailable, UnknownOutcome
+from ariacluster.domain.task import GroupSpec, Task
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.journal import Journal
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, diverged_groups, hand_over_commands
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -51,9 +52,17 @@ MAX_ROW_BYTES = 30 * 1024
 
 
 class Standalone:
-    """The `Fallback` of a replica."""
+    """The `Fallback` of a replica. `merge_listings` makes one group of the cluster's version and the local one."""
 
-    def __init__(self, replica: Replica, local_node: LocalNode, data_folder: DataFolder, clock: Clock) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        local_node: LocalNode,
+        data_folder: DataFolder,
+        clock: Clock,
+        merge_listings: Callable[[GroupSpec, GroupSpec], Awaitable[GroupSpec]],
+    ) -> None:
+        self._merge_listings = merge_listings
         self._clock = clock
         self._replica = replica
         self._local_node = local_node
@@ -251,7 +260,8 @@ class Standalone:
 
     async def _hand_over_batch(self, batch: dict[str, LocalChange]) -> None:
         replica = self._replica
-        commands = list(map(_fitting, hand_over_commands(batch.values(), replica.committed, replica.node_id)))
+        merged = await self._merge_groups(batch)
+        commands = list(map(_fitting, hand_over_commands(batch.values(), replica.committed, replica.node_id, merged)))
         outcomes = await replica.propose_to_cluster(commands) if commands else []
         for command, outcome in zip(commands, outcomes, strict=True):
             if outcome is not None and outcome.code == "moved":
@@ -262,6 +272,23 @@ class Standalone:
             del self.changes[task_id]
         self._unsaved |= dict.fromkeys(batch)
         await self._save()
+
+    async def _merge_groups(self, batch: dict[str, LocalChange]) -> dict[str, GroupSpec]:
+        """Return the merged listings of the groups that both sides have synced. Raises `Conflict` after a further sync."""
+
+        def find_diverged() -> dict[str, tuple[GroupSpec, GroupSpec]]:
+            found = ((task_id, diverged_groups(change, self._replica.committed)) for task_id, change in batch.items())
+            return {task_id: groups for task_id, groups in found if groups}
+
+        diverged, merged = find_diverged(), {}
+        for task_id, (known, own) in diverged.items():
+            try:
+                merged[task_id] = await self._merge_listings(known, own)
+            except AriaClusterError as error:  # A lost page must not keep this node out of the cluster.
+                log.warning("listings not merged, keeping the newer one", task=task_id, reason=error.detail)
+        if find_diverged() != diverged:
+            raise Conflict("group.changed")
+        return merged
 
     # -- disk -----------------------------------------------------------------------------------------------------
 

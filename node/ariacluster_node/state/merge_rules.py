@@ -5,6 +5,7 @@ from itertools import islice
 
 import msgspec
 
+from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.state.cluster_state import ClusterState
@@ -36,10 +37,15 @@ _STATE_ORDER = (
 def resolve_conflict(one: Task, other: Task) -> Task:
     """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
 
-    The group that was synced later wins, then a completed task, and then one that has its files. Otherwise the
+    The group with the newer listing wins, then a completed task, and then one that has its files. Otherwise the
     later attempt wins, and within one attempt the later state.
     """
     return max(one, other, key=_precedence)
+
+
+def recency(listing: StoredListing) -> tuple[int, int]:
+    """Return a key that orders two listings of a group. One that has replaced no files has old versions, however late it is."""
+    return listing.replaced_at, listing.listed_at
 
 
 def task_hash(task: Task | None) -> int:
@@ -75,7 +81,7 @@ def _precedence(task: Task) -> tuple[object, ...]:
     done = task.state is TaskState.COMPLETED, task.result is not None
     # The encoded task breaks a tie, so that every node keeps the same one.
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
-    synced = task.listing.listed_at if task.listing else 0, task.outdated_attempt
+    synced = recency(task.listing) if task.listing else (0, 0), task.outdated_attempt
     return synced, done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
 
 

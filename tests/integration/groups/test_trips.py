@@ -153,3 +153,23 @@ async def test_model_that_was_added_on_a_trip_and_at_home_becomes_one_download_w
         assert (len((await nas.get("/tasks"))[1]), stored(nas, model), stored(laptop, model)) == (1, third, third)
         await run(laptop, "rm", "model", "--data", "--yes")
         await processes.until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")
+
+
+@pytest.mark.slow
+async def test_update_on_a_trip_and_a_later_sync_at_home_both_count(tmp_path: Path) -> None:
+    async with home(tmp_path, 1) as cluster, hub("org/model", MODEL) as model:
+        nas, laptop = cluster.nodes
+        await get(nas, model, "--deliver-to", "all", "--include", "*.json")
+        model.commit(updated := MODEL | {"config.json": b"{2}"})
+        async with frozen(nas):
+            await get(laptop, model, "--replace", "--include", "*.json", "--include", "shard-1")
+            await laptop.stop()
+        await get(nas, model, "--include", "shard-2")
+        await laptop.start("--no-mdns", "--machine", "laptop")
+        await laptop.ready()
+        await synced(laptop)
+        await processes.until(
+            lambda: stored(nas, model) == stored(laptop, model) == updated, "both have all", timeout=40
+        )
+        await run(nas, "rm", "model", "--data", "--yes")
+        await processes.until(lambda: not (stored(nas, model) or stored(laptop, model)), "the files are deleted")

@@ -19,10 +19,10 @@ from .test_local_changes import NEEDS_CLUSTER, proposal
 class Alone:
     """The table of `a`, from the moment in which it loses the cluster."""
 
-    def __init__(self, cluster: GroupCluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: GroupCluster, me: str = "a") -> None:
+        self._cluster, self._me = cluster, me
         self.state = snapshot.restore(snapshot.parts(snapshot.take(cluster.state)))
-        self._table = LocalTable(self.state, self.state.members["a"], {})
+        self._table = LocalTable(self.state, self.state.members[me], {})
 
     def apply(self, command: c.Command) -> None:
         assert self._table.apply(proposal(command), NEEDS_CLUSTER).outcomes == (None,)
@@ -51,8 +51,8 @@ class Alone:
 
     def hand_over(self) -> None:
         cluster = self._cluster
-        assert not any(cluster.apply(*hand_over_commands(self._table.changes.values(), cluster.state, "a")))
-        assert not list(hand_over_commands(self._table.changes.values(), cluster.state, "a"))
+        assert not any(cluster.apply(*hand_over_commands(self._table.changes.values(), cluster.state, self._me)))
+        assert not list(hand_over_commands(self._table.changes.values(), cluster.state, self._me))
 
 
 @pytest.mark.parametrize(("target", "state"), [("a", TaskState.COMPLETED), ("c", TaskState.DELIVERING)])
@@ -287,3 +287,28 @@ def test_keeper_that_still_waited_for_the_deleted_files_gets_them_from_the_serve
     alone.apply(c.Remove("t", data=True))
     alone.hand_over()
     assert (cluster.task.state, cluster.keepers()) == (TaskState.PENDING, "b")
+
+
+def test_deletions_of_two_keepers_both_count() -> None:
+    cluster = settled(copies="all")
+    sides = [Alone(cluster, me) for me in "ab"]
+    for alone in sides:
+        alone.apply(c.Remove("t", data=True))
+    for alone in sides:
+        alone.hand_over()
+    assert cluster.keepers() == "cd"
+
+
+def test_node_that_has_only_run_a_group_cannot_delete_it_from_its_keeper() -> None:
+    cluster = settled("a", deliver_to="b")
+    table = LocalTable(cluster.state, cluster.state.members["a"], {})
+    assert table.apply(proposal(c.Remove("t", data=True)), NEEDS_CLUSTER).outcomes == (NEEDS_CLUSTER,)
+
+
+@pytest.mark.parametrize(("runner", "runs"), [("laptop", True), ("server", False)])
+def test_always_on_keeper_finishes_a_group_that_a_sleeping_laptop_was_running(runner: MachineKind, runs: bool) -> None:
+    cluster = running_on_b(deliver_to="b", copies="all")
+    cluster.apply(c.Register(replace(cluster.state.members["b"], machine=runner)))
+    alone = Alone(cluster)
+    alone.lose(machine="server")
+    assert alone.runs == runs
