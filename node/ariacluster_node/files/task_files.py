@@ -129,6 +129,8 @@ class TaskFiles:
         """Have the task's copies checked before a decision that depends on them. Those that don't answer count as they are."""
 
         async def check(node: str) -> None:
+            if self._replica.is_cut_off_from(node):
+                return
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(timeout):
                     if node == self._replica.node_id:

@@ -81,6 +81,8 @@ class DownloadedFiles:
         rows: dict[str, _Rows] = {}
 
         async def ask(folder: str) -> None:
+            if self.replica.is_cut_off_from(nodes[folder]):
+                return
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(ROWS_TIMEOUT_S):
                     rows[folder] = await self.task_files.rows(group, numbers, nodes[folder])

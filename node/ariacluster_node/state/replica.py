@@ -326,6 +326,12 @@ class Replica:
             task is None or (self.fallback is not None and self.fallback.runs(task))
         )
 
+    def is_cut_off_from(self, node: str) -> bool:
+        """Return whether this node is standalone, and the other one doesn't answer. A request to it would only time out."""
+        if self.mode is not Mode.STANDALONE or node == self.node_id:
+            return False
+        return self._consensus is None or not self._consensus.is_connected(node)
+
     def check_own(self, task_id: str) -> None:
         """Raise `NoQuorum` if a change of this task needs the cluster. Its state here may be outdated, so it must not be the
         reason for a refusal."""
