@@ -35,8 +35,8 @@ _LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z0-9]++://)?)([^/]*)@")
 _QUERY_FIELD = re.compile(r"(?<=[?&;#])(?:([^=&;#?]++)=([^&;#]+)|[^&;#?]++)")
 """A field of a query or fragment. It may have no name."""
 
-_SECRET_NAME = re.compile(r"token|sig|key|pass|pwd|auth|secret|cred|session|policy|\Ak\Z", re.IGNORECASE)
-"""Parts of the names of query fields in signed links. copyparty calls its keys `k`."""
+_SECRET_NAME = re.compile(r"token|sig|key|pass|pwd|auth|secret|cred|session|policy|\A(?:k|pw|sid)\Z", re.IGNORECASE)
+"""Parts of the names of query fields in signed links. copyparty calls its keys `k`, and its password `pw`."""
 
 _PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
 """The user's passkey in the URL of a private tracker."""

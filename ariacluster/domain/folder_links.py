@@ -12,6 +12,9 @@ _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | r
 _SORTING = re.compile(r"(?:(?:C|O|sort|order|layout)=\w++[;&]?)*+")
 """The query of an index page of Apache or Caddy, as it is copied from a browser."""
 
+SHARE = re.compile(r"(.*?)(?:/index\.php)?/s/([\w-]+)/?")
+"""The path of a Nextcloud share: that of the installation, and a token."""
+
 
 def resolve(link: str, hub: str) -> tuple[str, str]:
     """Return the link as an address on its server, and the kind of source if its form tells that. `hub`: the address of
@@ -42,6 +45,8 @@ def is_folder(link: str) -> bool:
 def may_be_folder(link: str) -> bool:
     """Return whether it is worth asking the server if the link is a folder."""
     url = split(link)
+    if url.scheme in ("http", "https") and SHARE.fullmatch(url.path):
+        return True  # The question goes to another address than the link.
     # A link with a token may work only once, and some servers count any request.
     is_harmless = url.scheme in ("ftp", "sftp") or (_SORTING.fullmatch(url.query) and not has_token(url.path))
     return is_folder(link) or bool(url.host and url.path[-1:] in ("", "/") and is_harmless)

@@ -76,6 +76,15 @@ class DownloadedFiles:
                 async for number, entry in in_turns(entries.items())
             ]
 
+    async def entries(self, group: Task | None) -> AsyncIterator[Entry]:
+        """Yield the entries like `pages`, but without asking any keeper."""
+        if group is None or group.listing is None:
+            return
+        for index in range(len(group.listing.pages)):
+            page = await self.listings.page(group.listing, index)
+            async for _, entry in in_turns(page.items()):
+                yield entry
+
     async def _rows(self, group: Task, numbers: range, nodes: dict[str, str]) -> dict[str, _Rows]:
         """Return the rows of the folders whose node answers."""
         rows: dict[str, _Rows] = {}

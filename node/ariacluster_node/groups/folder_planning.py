@@ -36,7 +36,7 @@ class FolderPlanner:
         self._is_selected = path_patterns.group_selector(plan.group)
         self._may_be_selected = path_patterns.folder_selector(plan.group)
         self._is_accepted = path_patterns.acceptor(plan.group)
-        self._is_known = bytearray(listing.entries.next_number)
+        self._is_known = bytearray()
         """For each number in the listing, whether the group has an entry with this path."""
         self._relinked_count = 0
         self._valid_folder: str | None = None
@@ -45,6 +45,10 @@ class FolderPlanner:
     async def run(self, downloaded: DownloadedFiles) -> None:
         """Plan all files. Raises `ListingFailed`."""
         plan = self._plan
+        if namesakes := self._listing.namesakes:
+            async for entry in downloaded.entries(plan.known):
+                namesakes.restore(entry)
+        self._is_known = bytearray(self._listing.entries.next_number)
         async for page in downloaded.pages(plan.known):
             await self._add_page(page)
         async for skipped in in_turns(self._listing.entries.skipped()):

@@ -41,6 +41,12 @@ class Child(NamedTuple):
     """Its `name` is only the end of a link such as `get.php?id=5`."""
     saved_as: str = ""
     """The path that the server has revealed for a nameless file. Several may have the same one."""
+    variant: str = ""
+    """The fields of its link that are not understood. Links with the same name and other fields may be other files."""
+    may_be_listing: bool = False
+    """Its link has the path of an index page, so a page there shows the folder in which this child is."""
+    is_aside: bool = False
+    """The page only mentions it, as a README does. It need not exist."""
 
 
 class _Level(NamedTuple):
@@ -61,9 +67,9 @@ class Folder:
         """As the server has it; empty for the folder of the group."""
         self.number = number
         self.child_count = self.fingerprint = 0
-        self.has_subfolders = self.has_unsized_files = False
+        self.has_subfolders = self.has_unsized_files = self.has_variants = False
         self._tree = tree
-        self._chars = 0
+        self._chars = self._last_yielded = 0
 
     def path_of(self, name: str) -> str:
         return f"{self.path}/{name}" if self.path else name
@@ -85,11 +91,33 @@ class Folder:
             self.fingerprint += hash(child.name)
             self.has_subfolders |= child.is_folder
         self.has_unsized_files |= child.size is None and not child.is_folder
+        self.has_variants |= bool(child.variant)
         self._tree.store(self.number, Child(path, *child[1:]), rank)
 
     def children(self) -> Iterator[Child]:
         """Yield the children that no other folder has linked to before. Their names are whole paths."""
-        return self._tree.children_of(self.number)
+        return (child for _, child in self._tree.rows("parent = ?", self.number))
+
+    def new_children(self) -> Iterator[Child]:
+        """Yield the `children` that no earlier call has yielded."""
+        for number, child in self._tree.rows("parent = ?", self.number, after=self._last_yielded):
+            self._last_yielded = number
+            yield child
+
+    def has_link(self, path: str, variant: str) -> bool:
+        """Return whether any page has had such a link, even if it was removed since."""
+        return self._tree.exists("path = ? AND variant = ?", _key(path), _key(variant))
+
+    def has_folder(self, path: str) -> bool:
+        return not path or self._tree.exists("path = ? AND is_folder", _key(path))
+
+    def has_file(self, path: str) -> bool:
+        return self._tree.exists("path = ? AND NOT is_folder AND child NOTNULL", _key(path))
+
+    def has_rival(self, child: Child) -> bool:
+        """Return whether another file has the path of one of the `children`."""
+        condition = "path = ? AND NOT is_folder AND variant != ? AND child NOTNULL"
+        return self.has_variants and self._tree.exists(condition, _key(child.name), _key(child.variant))
 
     def correct(self, child: Child, corrected: Child | None) -> None:
         """Replace or remove one of the `children`."""
@@ -118,7 +146,8 @@ class _Tree:
         self._run = database.run
         self._read = read
         self._run(
-            "CREATE TABLE found (id INTEGER PRIMARY KEY, path BLOB, is_folder, parent, rank, child, UNIQUE (path, is_folder))"
+            "CREATE TABLE found (id INTEGER PRIMARY KEY, path BLOB, is_folder, variant BLOB, parent, rank, child,"
+            " UNIQUE (path, variant, is_folder))"
         )
         self._run("CREATE INDEX by_parent ON found (parent)")
         self._run("CREATE TABLE unread (path BLOB PRIMARY KEY, depth, folder) WITHOUT ROWID")
@@ -132,7 +161,7 @@ class _Tree:
         self._enqueue(url, "", [])
         await race(self._tickets.join(), *(self._work() for _ in range(workers)))
         # A loop is noticed only after many of its files were found, so no file is final before this.
-        async for child in in_turns(self._children("NOT is_folder")):
+        async for _, child in in_turns(self.rows("NOT is_folder")):
             self.walk.add(
                 Entry(path=child.saved_as or child.name, url=child.url, size=child.size, version=child.version)
             )
@@ -141,9 +170,9 @@ class _Tree:
         data = marshal.dumps(tuple(child))
         self._count_bytes(len(data))
         self._child_count += self._run(
-            "INSERT INTO found VALUES (NULL, ?, ?, ?, ?, ?) ON CONFLICT (path, is_folder) DO UPDATE"
+            "INSERT INTO found VALUES (NULL, ?, ?, ?, ?, ?, ?) ON CONFLICT (path, variant, is_folder) DO UPDATE"
             " SET rank = excluded.rank, child = excluded.child WHERE parent = excluded.parent AND rank > excluded.rank",
-            *(_key(child.name), child.is_folder, parent, rank, data),
+            *(_key(child.name), child.is_folder, _key(child.variant), parent, rank, data),
         ).rowcount
         check_count(self._child_count - self._folder_count)
 
@@ -152,20 +181,21 @@ class _Tree:
         is_same = corrected is not None and (corrected.name, corrected.is_folder) == (child.name, child.is_folder)
         data = marshal.dumps(tuple(corrected)) if corrected and is_same else None
         self._run(
-            "UPDATE found SET child = ? WHERE path = ? AND is_folder = ?", data, _key(child.name), child.is_folder
+            "UPDATE found SET child = ? WHERE path = ? AND variant = ? AND is_folder = ?",
+            *(data, _key(child.name), _key(child.variant), child.is_folder),
         )
         if corrected and not is_same:
             self.store(parent, corrected, 0)
 
-    def children_of(self, parent: int) -> Iterator[Child]:
-        return self._children("parent = ?", parent)
+    def exists(self, condition: str, *values: bytes) -> bool:
+        return bool(self._run(f"SELECT 1 FROM found WHERE {condition}", *values).fetchone())
 
-    def _children(self, condition: str, *values: int) -> Iterator[Child]:
+    def rows(self, condition: str, *values: int, after: int = 0) -> Iterator[tuple[int, Child]]:
+        """Yield children with their numbers, in the order of their arrival."""
         query = f"SELECT id, child FROM found WHERE {condition} AND id > ? ORDER BY id LIMIT ?"
-        last = 0
-        while rows := self._run(query, *values, last, ROWS_PER_QUERY).fetchall():
-            yield from (Child(*marshal.loads(data)) for _, data in rows if data)
-            last = rows[-1][0]
+        while rows := self._run(query, *values, after, ROWS_PER_QUERY).fetchall():
+            yield from ((number, Child(*marshal.loads(data))) for number, data in rows if data)
+            after = rows[-1][0]
 
     def _count_bytes(self, size: int) -> None:
         self._stored_bytes += size
@@ -200,10 +230,10 @@ class _Tree:
             if not (folder.path or folder.child_count):
                 raise
             # Beside `set.zip`, some sites have a link `set.zip/` to a viewer.
-            is_view = not folder.child_count and self._is_file(folder.path)
+            is_view = not folder.child_count and folder.has_file(folder.path)
             self.walk.skip(folder.path, error.message, may_hide_files=not is_view)
         levels = [*above, _Level(folder.fingerprint, folder.child_count, len(folder.path))]
-        async for child in in_turns(self._children("parent = ? AND is_folder", folder.number)):
+        async for _, child in in_turns(self.rows("parent = ? AND is_folder", folder.number)):
             if self.walk.is_excluded(child.name):
                 continue
             if problem := problem_of(clean_path(child.name)):
@@ -212,10 +242,6 @@ class _Tree:
                 is_below = child.name.startswith(folder.path_of(""))
                 self._enqueue(child.url, child.name, levels if is_below else [])
         self._leave_loop(folder.path, levels)
-
-    def _is_file(self, path: str) -> bool:
-        query = "SELECT 1 FROM found WHERE path = ? AND NOT is_folder AND child NOTNULL"
-        return bool(self._run(query, _key(path)).fetchone())
 
     def _leave_loop(self, path: str, levels: list[_Level]) -> None:
         """If the folder is in a loop, forget all that was found in that loop."""

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import AsyncIterator
-from contextlib import closing
 from pathlib import PurePosixPath
 from typing import Annotated, Literal, TypeVar
 
@@ -75,7 +74,7 @@ async def list_hugging_face(walk: Walk) -> Listing:
 async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
     try:
         link = folder._replace(path="").api_link("revision")
-        with closing(await walk.pages.fetch(link, weight=JSON_WEIGHT)) as page:
+        with await walk.pages.fetch(link, weight=JSON_WEIGHT) as page:
             return _decode(page, _Revision)
     except GatewayError as error:
         # The hub doesn't reveal whether a private repository exists, so a wrong name gets 401, too.
@@ -86,7 +85,7 @@ async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
 
 async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[_Item]:
     while True:
-        with closing(await walk.pages.fetch(f"{folder.api_link('tree')}?{query}", weight=JSON_WEIGHT)) as page:
+        with await walk.pages.fetch(f"{folder.api_link('tree')}?{query}", weight=JSON_WEIGHT) as page:
             async for item in in_turns(_decode(page, list[_Item])):
                 if item.type == "file":
                     yield item

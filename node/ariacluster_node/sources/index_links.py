@@ -1,10 +1,10 @@
 """Decide where a link on an index page leads.
 
 Each link has a place: the names in its path, followed by those in a field of its query, as in `index.php?dir=a/b`. A link is
-an entry if its place is in the folder of the group.
+an entry if its place is in the folder of the group. Fields that have no known form are never guessed at: they make the link a
+*variant* of its place, and only the server can tell what that is.
 """
 
-import hashlib
 import re
 from typing import NamedTuple
 
@@ -16,44 +16,45 @@ from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.folder_tree import Child
 from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path
 
-PAGING = re.compile(r"(?<=[?&])(?:(?:page|p|pg|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)")
+PAGING = re.compile(r"(?<=[?&])(?:(?:page|pg|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)", re.IGNORECASE)
 """A field of a query that selects a part of a listing."""
 
 MAX_FIELDS = 50
 
-_FOLDER_FIELDS = ("dir", "directory", "folder", "path", "subdir", "cd", "d", "p")
-"""Scripts get the path of a folder in such a field. Some use it for files, too."""
+_FOLDER_FIELDS = ("dir", "directory", "folder", "subdir", "cd")
+"""Scripts get the path of a folder in such a field."""
+
+_PATH_FIELDS = (*_FOLDER_FIELDS, "path", "d", "p")
+"""The further ones may have the path of a file, too."""
 
 _FILE_FIELDS = ("file", "filename", "download", "dl", "get", "f")
 
-_ID_FIELD = re.compile(r"(?:f|file_?|doc_?)?id")
-"""Selects a file by something else than its name."""
-
-_VIEW_FIELD = re.compile(
-    r"[bcdfmnopsv]|(?:sort|order)\w*|by|dir|direction|asc|desc|layout|view|mode|style|theme|lang|language|raw|k|key|token"
-    r"|search|q|filter|hidden|zip|tar|archive|download|dl|info|hash|checksum|preview|doc|qrcode|upload|login|_"
+_NEUTRAL = re.compile(
+    r"C=[NMSD]|[ONMSD]=[AD]|[FV]=[012]|(?:sort|sort_?by|order|order_?by|layout)=[A-Za-z_-]*+"
+    r"|(?i:sid|(?:php|j)?sess(?:ion)?_?id)=(?!\d*+$).{6,}+"
 )
-"""Shows the same files in another order or form, or is a key for them."""
+"""A field that selects nothing: it sorts a listing, or has the id of a session."""
 
-_ACTION = re.compile(
-    r"(?:^|[&;=])(?:del|delete|remove|rm|rename|move|copy|edit|chmod|logout)(?:[&;=]|$)", re.IGNORECASE
+_ARCHIVE = re.compile(r"(?:zip|tar)(?:=(?!\d++$).*+)?|\w++=(?:zip|tar|tar_gz|tgz)")
+"""A field that asks for a whole folder as one file."""
+
+_DOWNLOAD = re.compile(r"(?:download|dl|raw)(?:=(?:1|true|yes)?)?|\w++=(?:download|dl|raw)", re.IGNORECASE)
+"""A field that asks for a file itself instead of a page that shows it."""
+
+_COMMAND = re.compile(
+    r"(?i:del|delete|remove|rm|trash|purge|unlink|rename|move|copy|edit|chmod|(?:log|sign)[ _-]?out(?: \S++)?)(?![a-z])"
 )
 """File managers have such links beside each file. A request could change something."""
 
-_DOWNLOAD = re.compile(r"(?:^|[&;=])(?:download|dl|raw)(?:[&;=]|$)", re.IGNORECASE)
-
 _PLAIN = re.compile(r"(?!index\.)(\w(?:[\w.+~-]|%[0-9A-Fa-f]{2})*+)(/?)", re.ASCII)
 """Fast path: most links are only the name of a child."""
-
-_SWITCHES = ("", "0", "1", "true", "false", "yes", "no")
-"""`download=1` names no file."""
 
 _WORSE = 100_000
 """More than the length of any link."""
 
 
 class Found(NamedTuple):
-    """A file or folder. `rank` and `from_top`: see `Folder.add`."""
+    """A file or folder, or a link that may be one. `rank` and `from_top`: see `Folder.add`."""
 
     child: Child
     rank: int
@@ -65,9 +66,24 @@ class FurtherPage(NamedTuple):
 
 
 class Elsewhere(NamedTuple):
-    """A file that is not in the folder of the group."""
+    """A file or folder that is not in the folder of the group."""
 
     name: str
+    """That of a folder ends with a slash."""
+
+
+class Command(NamedTuple):
+    """A link that must not be requested."""
+
+    word: str
+
+
+class Navigation:
+    """A link to the folder itself, or to one above it."""
+
+
+Target = Found | FurtherPage | Elsewhere | Command | Navigation | None
+"""None stands for a link that leads to no server, such as `mailto:`."""
 
 
 class Place(NamedTuple):
@@ -76,8 +92,8 @@ class Place(NamedTuple):
     names: list[str]
     is_folder: bool | None
     """None if the link doesn't tell."""
-    is_opaque: bool = False
-    """The query selects something in the folder `names` that has no name, as in `get.php?id=5`."""
+    fields: list[str]
+    """The fields of the query that are not understood, as they are written."""
 
 
 def place_of(path: str, query: str, *, is_page: bool = False) -> Place:
@@ -86,66 +102,94 @@ def place_of(path: str, query: str, *, is_page: bool = False) -> Place:
     has_slash = path.endswith("/")
     last = "" if has_slash or not names else names[-1]
     is_script = extension_of(last) in SCRIPTS
-    if not query and not is_page:
-        return Place(names, has_slash)
-    fields = _fields(query)
-    folder = names[:-1] if is_script or last == DEFAULT_NAME else names
+    fields = [field for field in _split(query) if not _NEUTRAL.fullmatch(field)]
     # In `a.bin?download=a.bin` and `a.bin?d=key`, the path names the file.
-    if is_page or is_script or not extension_of(last):
-        inner = next((fields[name] for name in _FOLDER_FIELDS if _is_path(name, fields)), None)
-        file = next((fields[name] for name in _FILE_FIELDS if fields.get(name, "") not in _SWITCHES), None)
-        if file is not None and not (has_slash and file in ("zip", "tar", "tar_gz")):
-            script_folder = names[:-1] if last and not is_page else folder
-            return Place(script_folder + _names_in_field(file if "/" in file else f"{inner or ''}/{file}"), False)
-        if inner is not None:
-            is_opaque = any(map(_ID_FIELD.fullmatch, fields))
-            return Place(folder + _names_in_field(inner), None, is_opaque)
-    if is_page or is_script:
-        is_opaque = any(value and not _VIEW_FIELD.fullmatch(name) for name, value in fields.items())
-        return (
-            Place(folder, True, is_opaque) if is_page or is_opaque or last.startswith("index.") else Place(names, False)
-        )
-    if not extension_of(last) and any(map(_ID_FIELD.fullmatch, fields)):
-        return Place(names[:-1] if last else names, True, is_opaque=True)
-    return Place(names, has_slash)
+    if extension_of(last) and not (is_script or is_page):
+        return Place(names, False, [field for field in fields if field not in (f"download={last}", f"dl={last}")])
+    folder = names[:-1] if is_script or last == DEFAULT_NAME else names
+    inner = _take(fields, _PATH_FIELDS)
+    # In `download=1` and `file=7`, the value is a switch or an id.
+    named = [field for field in fields if not (_is_switch(field) or _ARCHIVE.fullmatch(field))]
+    if file := _take(named, _FILE_FIELDS):
+        fields.remove(file)
+        script_folder = names[:-1] if last and not is_page else folder
+        value = _value_of(file)
+        return Place(script_folder + _names_in(value if "/" in value else f"{_value_of(inner)}/{value}"), False, fields)
+    if inner:
+        return Place(folder + _names_in(_value_of(inner)), None, fields)
+    return Place(folder, True, fields) if is_page or has_slash else Place(names, False, fields)
 
 
-def _fields(query: str) -> dict[str, str]:
-    pairs = (field.partition("=") for field in re.split("[&;]", PAGING.sub("", f"?{query}")[1:], maxsplit=MAX_FIELDS))
-    return {name.lower(): decode(value.replace("+", " ")) for name, _, value in pairs}
+def _split(query: str) -> list[str]:
+    return [field for field in re.split("[&;]", query, maxsplit=MAX_FIELDS) if field]
 
 
-def _is_path(name: str, fields: dict[str, str]) -> bool:
-    """`dir=asc` and the `D=A` of old Apache versions sort."""
-    if name not in fields or fields[name].lower() in ("asc", "desc"):
-        return False
-    return name != "d" or fields[name] not in ("A", "D")
+def _name_of(field: str) -> str:
+    return field.partition("=")[0].lower()
 
 
-def _names_in_field(value: str) -> list[str]:
+def _value_of(field: str) -> str:
+    return decode(field.partition("=")[2].replace("+", " "))
+
+
+def _is_switch(field: str) -> bool:
+    return _value_of(field) in ("", "true", "false", "yes", "no") or _value_of(field).isdecimal()
+
+
+def _take(fields: list[str], names: tuple[str, ...]) -> str:
+    """Remove and return the field with the first of these names; empty if there is none."""
+    for name in names:
+        for field in fields:
+            if _name_of(field) == name:
+                fields.remove(field)
+                return field
+    return ""
+
+
+def _names_in(value: str) -> list[str]:
     return [name for name in resolve_path("/", value).split("/") if name]
 
 
-def place_of_page(url: str) -> list[str]:
+def place_of_page(url: str) -> Place:
     link = split(url)
-    return place_of(link.path or "/", link.query, is_page=True).names
+    return place_of(link.path or "/", link.query, is_page=True)
+
+
+def says_folder(url: str) -> bool:
+    """Return whether the query of a link calls its place a folder."""
+    return bool(_take(_split(split(url).query), _FOLDER_FIELDS))
+
+
+def selectors_of(url: str) -> set[str]:
+    """Return the names of the fields that have a value and are not understood."""
+    return {_name_of(field) for field in place_of_page(url).fields if _value_of(field)}
+
+
+def values_in(child: Child) -> list[str]:
+    """Return the values in the `variant` of a child that are no secrets."""
+    return [_value_of(field) for field in _split(child.variant) if _is_public(field)]
+
+
+def _is_public(field: str) -> bool:
+    return redact_url(f"?{field}") == f"?{field}"
 
 
 class PageLinks:
-    """The links on the page `url`, which lists the folder at the place `folder`.
+    """The links on the page `url`, which lists the folder at the place `folder`. Links may repeat the fields of that place.
 
-    `top`: the place of the group's folder; None if that is on another server. `origin`: see `origin_of`.
+    `top`: the names of the group's folder; None if that is on another server. `origin`: see `origin_of`.
     `is_generated`: the web server has made the page, so `index.php` is a file, and not the script behind the page.
     """
 
-    def __init__(self, url: str, origin: str, folder: list[str], top: list[str] | None, *, is_generated: bool) -> None:
+    def __init__(self, url: str, origin: str, folder: Place, top: list[str] | None, *, is_generated: bool) -> None:
         self._page = self._base = split(url)
         self._server = self._base_server = name_of_server(url)
         self._origin = origin
-        self._folder = folder
+        self._folder = folder.names
+        self._own_fields = folder.fields
         self._top = top
         self._is_generated = is_generated
-        is_plain = self._page.path.endswith("/") and names_in(self._page.path) == folder
+        is_plain = self._page.path.endswith("/") and names_in(self._page.path) == folder.names
         self._plain_start = link_to(origin, self._page.path) if is_plain else ""
         """The address to which a `_PLAIN` link is appended; empty if such links need all checks on this page."""
 
@@ -176,40 +220,81 @@ class PageLinks:
         link = self._absolute(split(href))
         return link.path.endswith("/") and not link.query and names_below(self._folder, names_in(link.path)) is None
 
-    def target_of(self, href: str, size: int | None) -> Found | FurtherPage | Elsewhere | None:
-        """Return what a link leads to. None if it only sorts, or helps to navigate."""
+    def target_of(self, href: str, text: str, size: int | None) -> Target:
         if self._plain_start and (plain := _PLAIN.fullmatch(href)):
             child = Child(decode(plain[1]), self._plain_start + href, bool(plain[2]), size)
             return Found(child, _WORSE + (size is None), from_top=False)
         if not href or href.startswith("#") or not (server := self.server_of(href)):
             return None
         link = self._absolute(split(href))
-        if _ACTION.search(link.query):
-            return None
-        is_page = link.path.rstrip("/") == self._page.path.rstrip("/")
-        is_page |= link.path.endswith("/index.php") and not self._is_generated
-        place = place_of(link.path, link.query, is_page=is_page)
+        is_this_page = link.path.rstrip("/") == self._page.path.rstrip("/")
+        is_index_script = link.path.endswith("/index.php") and not is_this_page
+        may_be_script = is_index_script and bool(link.query or not self._is_generated)
+        place = place_of(link.path, link.query, is_page=is_this_page or may_be_script)
         located = self._locate(place.names) if server == self._server else None
         if located is None:
-            is_file = place.names and place.is_folder is False
-            return Elsewhere(place.names[-1]) if is_file else None
+            if server == self._server and names_below(place.names, self._folder) is not None:
+                return Navigation()
+            return Elsewhere("".join(place.names[-1:]) + "/" * (place.is_folder is not False))
+        fields = [field for field in place.fields if field not in self._own_fields]
+        if word := _command_in(link, fields, text):
+            return Command(word)
         names, from_top = located
+        if may_be_script and not link.query:  # It may as well be a file that has this name.
+            return self._unknown(link, names, [], from_top, is_listing=True)
+        if names[1:] and names[-1] == DEFAULT_NAME and not fields:
+            return self._folder_at(link, names[:-1], True, [], from_top)
+        if place.is_folder is False and names:
+            return self._file_at(link, names, fields, from_top, size)
+        if place.is_folder is None and names and is_binary(names[-1]):
+            return self._file_at(link, names, fields, from_top, size)
+        return self._folder_at(link, names, place.is_folder, fields, from_top)
+
+    def _file_at(self, link: Url, names: list[str], fields: list[str], from_top: bool, size: int | None) -> Found:
+        selecting = [field for field in fields if not _DOWNLOAD.fullmatch(field)]
+        is_named_by_path = names_in(link.path)[-1:] == names[-1:]
+        if is_named_by_path and extension_of(names[-1]) in SCRIPTS and fields:
+            return self._unknown(link, names[:-1], fields, from_top, is_listing=False)
         url = link_to(self._origin, link.path, link.query)
-        if not names and not from_top and PAGING.search(f"?{link.query}"):
-            return FurtherPage(url)
-        if place.is_opaque:
-            name = _name_for(f"{link.path.rpartition('/')[2]}?{link.query}")
-            return Found(Child("/".join([*names, name]), url, is_unsure=True, is_nameless=True), 0, from_top)
-        is_folder = place.is_folder
-        if names[1:] and names[-1] == DEFAULT_NAME:
-            names, is_folder = names[:-1], True
-        if not names or (from_top and names_below([*(self._top or []), *names], self._folder) is not None):
-            return None  # This is the folder itself, or one above it.
-        if is_folder is not False and link.query:
+        child = Child("/".join(names), url, size=size, variant="&".join(selecting))
+        if is_named_by_path and selecting and not extension_of(names[-1]):  # `download?id=5`, or `LICENSE?key=5`
+            child = child._replace(is_unsure=True, is_nameless=True)
+        # Prefer the link that downloads a file to one that shows it, and otherwise the plainest one.
+        downloads_file = any(_DOWNLOAD.fullmatch(field) for field in _split(link.query))
+        return Found(child, 2 * len(link.query) + (size is None) + (0 if downloads_file else _WORSE), from_top)
+
+    def _folder_at(
+        self, link: Url, names: list[str], is_folder: bool | None, fields: list[str], from_top: bool
+    ) -> Found | FurtherPage | Navigation:
+        is_above = from_top and names_below([*(self._top or []), *names], self._folder) is not None
+        is_child = bool(names) and not is_above
+        selecting = [field for field in fields if not (_ARCHIVE.fullmatch(field) or PAGING.search(f"?{field}"))]
+        if is_child and is_folder is None:
+            selecting = [field for field in selecting if not _DOWNLOAD.fullmatch(field)]
+        if selecting:
+            return self._unknown(link, names, fields, from_top, is_listing=True)
+        if is_child:
             url = link_to(self._origin, link.path, PAGING.sub("", f"?{link.query}")[1:].rstrip("&"))
-        is_unsure = is_folder is None and not is_binary(names[-1])
-        child = Child("/".join(names), url, bool(is_folder), size, is_unsure=is_unsure)
-        return Found(child, _rank(child, link.query), from_top)
+            child = Child("/".join(names), url, bool(is_folder), is_unsure=is_folder is None)
+            is_archive = any(map(_ARCHIVE.fullmatch, fields))
+            return Found(child, 2 * len(link.query) + _WORSE * (1 + is_archive), from_top)
+        if not is_above and PAGING.search(f"?{link.query}"):
+            return FurtherPage(link_to(self._origin, link.path, link.query))
+        return Navigation()
+
+    def _unknown(self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_listing: bool) -> Found:
+        """Return a link that selects something without a name in a folder."""
+        public = "&".join(filter(_is_public, fields))
+        name = decode(link.path.rpartition("/")[2]) + (f"?{public}" if public else "")
+        child = Child(
+            "/".join([*folder, name.replace("/", "%2F") or "?"]),
+            link_to(self._origin, link.path, link.query),
+            is_unsure=True,
+            is_nameless=True,
+            variant="&".join(fields),
+            may_be_listing=is_listing,
+        )
+        return Found(child, 0, from_top)
 
     def _locate(self, names: list[str]) -> tuple[list[str], bool] | None:
         """Return the names that lead to a place, and whether they begin at the top instead of this folder."""
@@ -221,15 +306,14 @@ class PageLinks:
         return None
 
 
-def _name_for(link: str) -> str:
-    """Return a name for the end of a link. It has no secrets, but still differs from the names of other links."""
-    name = redact_url(link)
-    if name != link:
-        name += "-" + hashlib.sha256(link.encode(errors="surrogatepass")).hexdigest()[:8]
-    return name.replace("/", "_")
-
-
-def _rank(child: Child, query: str) -> int:
-    """Prefer the link that downloads a file to one that shows it, and otherwise the plainest one."""
-    downloads_file = not (child.is_folder or child.is_unsure) and _DOWNLOAD.search(query)
-    return 2 * len(query) + (child.size is None) + (0 if downloads_file else _WORSE)
+def _command_in(link: Url, fields: list[str], text: str) -> str:
+    """Return the word that makes a link look like a command. The names of its place never do: a folder may be called `Edit`."""
+    fields = [field for field in fields if not _ARCHIVE.fullmatch(field)]
+    words = [field.partition("=")[0] for field in fields]
+    words += [value for value in map(_value_of, fields) if not (extension_of(value) or " " in value)]
+    script = link.path.rpartition("/")[2]
+    if (link.query and extension_of(script) in SCRIPTS) or (fields and not extension_of(script)):
+        words.append(script)
+    if fields and _COMMAND.fullmatch(text) and text not in decode(f"{link.path}?{link.query}"):
+        words.append(text)
+    return next((found[0].lower() for word in words if (found := _COMMAND.match(word))), "")

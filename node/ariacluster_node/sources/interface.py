@@ -6,6 +6,7 @@ import msgspec
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.sources.entry_table import EntryTable
+from ariacluster_node.sources.namesakes import Namesakes
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
@@ -19,6 +20,7 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     file_count: int
     """All files that were seen, also those that the patterns leave out."""
     revision: str = ""
+    namesakes: Namesakes | None = None
 
 
 class Lister(Protocol):

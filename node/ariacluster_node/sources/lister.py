@@ -113,6 +113,10 @@ async def _detect(walk: Walk) -> Source:
 
 
 async def _as_clear_folder(walk: Walk) -> Source | None:
+    if source := await _as_share(walk):
+        return source
+    if share_address(walk) and not split(walk.link).path.endswith("/"):
+        return None  # Other sites have such links, too, and they may work only once.
     try:
         response = await walk.session.get(walk.link, ACCEPT, method="HEAD")
     except GatewayError as error:

@@ -2,9 +2,12 @@
 
 import asyncio
 import re
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from io import BytesIO
+from types import TracebackType
+from typing import Self
 
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.listing import MAX_ENTRIES
@@ -72,6 +75,14 @@ class Page:
         """Drop the body, and give its memory back."""
         self.body = b""
         self._release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, _error: object, trace: TracebackType | None) -> None:
+        # An error lives until the garbage collector runs, and the variables in its traceback would keep the body.
+        traceback.clear_frames(trace)
+        self.close()
 
 
 class _Pace:

@@ -97,7 +97,7 @@ async def _add_objects(walk: Walk, url: str, prefix: str, first: Page) -> str:
 async def _add_page(walk: Walk, url: str, prefix: str, page: Page) -> tuple[dict[str, str], str]:
     """Add the objects on a page, and close it. Return the fields of the result, and its last key."""
     result, key = {}, ""
-    with closing(page):
+    with page:
         is_encoded = b"EncodingType>url<" in page.body  # This field may follow the keys.
         async for element, texts in read_records(page.body, _ROOT):
             if element == "CommonPrefixes":  # a cache has ignored the query, and the subfolders would be missing

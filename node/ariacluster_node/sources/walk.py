@@ -14,6 +14,7 @@ from ariacluster.messages import message, shorten
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.namesakes import Namesakes
 from ariacluster_node.sources.pages import LimitReached, Pages
 from ariacluster_node.sources.paths import clean_path, last_name, problem_of, shown
 from ariacluster_node.system.concurrency import in_turns
@@ -50,6 +51,7 @@ class Walk:
         """Forget all entries."""
         self.entries = EntryTable()
         """The selected files."""
+        self._namesakes = Namesakes(self.entries)
         self.file_count = 0
         """All files, selected or not."""
         self._displaced: list[Entry] = []
@@ -78,7 +80,9 @@ class Walk:
         if self._is_selected(path):
             is_usable = len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable()
             version, size = entry.version if is_usable else "", valid_size(entry.size)
-            self._place(replace(entry, path=path, size=size, version=version, is_renamed=path != entry.path))
+            entry = replace(entry, path=path, size=size, version=version, is_renamed=path != entry.path)
+            self._namesakes.note(entry)
+            self._place(entry)
 
     def _place(self, entry: Entry) -> None:
         """Store a file. A path belongs to a folder before a file, and to the file that has this name on the server before one
@@ -115,7 +119,9 @@ class Walk:
                 if problem_of(path) or not self._is_selected(path):
                     self.skip(entry.path, "listing.collision")
                     break
-                if not self.entries.add(replace(entry, path=path, is_renamed=True)):
+                renamed = replace(entry, path=path, is_renamed=True)
+                if not self.entries.add(renamed):
+                    self._namesakes.note_move(renamed)
                     break
 
     def skip(self, path: str, reason: str, *, may_hide_files: bool = True) -> None:
@@ -144,7 +150,14 @@ class Walk:
         name = (name or last_name(self.link)).replace("/", "_")
         # The folder of a task can't begin with a tilde.
         name = clean_path(name.lstrip("~") if name.strip(".~") else split(self.link).host.strip("[]"))
-        return Listing(source=source, name=name, entries=self.entries, file_count=self.file_count, revision=revision)
+        return Listing(
+            source=source,
+            name=name,
+            entries=self.entries,
+            file_count=self.file_count,
+            revision=revision,
+            namesakes=self._namesakes,
+        )
 
 
 def describe(entry: SkippedEntry) -> str:

@@ -1,10 +1,9 @@
 """List a WebDAV folder (RFC 4918), or a public share of Nextcloud."""
 
-import re
-from contextlib import closing
 from urllib.parse import quote
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.folder_links import SHARE
 from ariacluster.domain.url_parser import fields as query_fields
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.session import name_of_server
@@ -15,9 +14,6 @@ from ariacluster_node.sources.pages import Page
 from ariacluster_node.sources.paths import folder_of
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
-
-_SHARE = re.compile(r"(.*?)(?:/index\.php)?/s/([\w-]+)/?")
-"""The path of a Nextcloud share: that of the installation, and a token."""
 
 # Most servers refuse a greater depth. Nextcloud answers for a share only if a script seems to ask.
 _HEADERS = {"Depth": "1", "X-Requested-With": "XMLHttpRequest"}
@@ -35,7 +31,7 @@ async def fetch_properties(walk: Walk, url: str) -> Page:
 def share_address(walk: Walk) -> str:
     """Return the WebDAV address that the link has if it is a Nextcloud share; empty if it can't be one."""
     link = split(walk.link)
-    if not (found := _SHARE.fullmatch(link.path)):
+    if not (found := SHARE.fullmatch(link.path)):
         return ""
     subfolder = next(iter(query_fields(link.query, "dir") + query_fields(link.query, "path")), "")
     path = f"{found[1]}/public.php/dav/files/{found[2]}/{quote(subfolder.strip('/'))}"
@@ -57,7 +53,7 @@ async def list_webdav(walk: Walk, first: Page | None = None) -> Listing:
 
 async def _add_folders(walk: Walk, first: Page) -> None:
     async def read(folder: Folder) -> None:
-        with closing(await fetch_properties(walk, folder.url) if folder.path else first) as page:
+        with await fetch_properties(walk, folder.url) if folder.path else first as page:
             if names_below(names_in(split(folder.url).path), names_in(split(page.url).path)) != []:
                 raise ListingFailed("listing.redirected", host=name_of_server(page.url))
             await _add_children(folder, page, origin_of(walk, first.url))

@@ -2,6 +2,7 @@
 
 import asyncio
 import gzip
+import traceback
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -121,8 +122,8 @@ async def test_only_links_to_children_count() -> None:
         ("index", index("ok", "..%2Fbad"), "outside"),
         ("index", index("ok", "%2Fetc%2Fbad"), "outside"),
         ("index", index("ok", "%2e%2e/"), "outside"),
-        ("index", index("ok", "../../bad.zip"), "elsewhere"),
-        ("index", index("ok", "http://169.254.169.254/bad.zip"), "elsewhere"),
+        ("index", index("ok", extra='<a href="../../bad.zip">bad.zip</a>'), "elsewhere"),
+        ("index", index("ok", extra='<a href="http://169.254.169.254/bad.zip"><img> bad.zip</a>'), "elsewhere"),
         ("s3", bucket("d/ok", "d/../bad"), "outside"),
         ("s3", bucket("d/ok", "bad"), "outside"),
         ("s3", bucket("d/ok", "d/" + "bad/" * 101 + "x"), "long_path"),
@@ -196,15 +197,134 @@ async def test_folder_may_redirect_to_another_one_of_the_group() -> None:
     assert list(await listed(script)) == ["latest/a"]
 
 
-async def test_link_that_is_not_understood_is_named() -> None:
-    paths, skipped = await partly_listed(site({"/d/": index("a", "?node=5&token=secret", "?sort=size")}))
-    assert (paths, skipped.is_blocking) == (["a"], True)
-    assert "?node=5" in skipped.reason and "secret" not in skipped.reason
+def web_page(*links: str, title: str = "Files", extra: str = "") -> Response:
+    """Return a page that no web server has generated. The text of each link is its address."""
+    anchors = "".join(f'<a href="{link}">{link}</a>' for link in links)
+    return Response(200, HTML, f"<html><title>{title}</title>{anchors}{extra}</html>".encode())
 
 
-async def test_viewer_of_a_script_is_no_empty_folder() -> None:
-    script = site({"/d/": index("a", "?path=b.txt"), "/d/?path=b.txt": index("?path=b.txt&amp;raw=1")})
-    assert await partly_listed(script) == (["a"], SkippedEntry("b.txt", "listing.viewer", True))
+def attachment(name: str) -> Response:
+    return Response(200, {"Content-Disposition": f'attachment; filename="{name}"'}, b"data")
+
+
+FILE = Response(body=b"data")
+LOGIN = web_page("register.php", title="Sign in", extra="<input type=password>")
+BUSY = web_page(title="Wait", extra="One moment, please.")
+INDEX = "Index of /d/"
+TERMS = '<a href="/terms.pdf">Terms</a>'
+
+LINKS: dict[str, tuple[dict[str, Response], list[str]]] = {
+    "names in the query": ({"": web_page("get?name=a.zip", "get?name=b.zip"), "get": FILE}, ["a.zip", "b.zip"]),
+    "hashes": (
+        {"": web_page("g.php?hash=x", "g.php?hash=y"), "g.php?hash=x": attachment("a"), "g.php?hash=y": attachment("b")},
+        ["a", "b"],
+    ),
+    "tokens": ({"": web_page("g.php?token=x", "g.php?token=y"), "g.php": attachment("a")}, ["a", "a.1"]),
+    "session": ({"": web_page("g.php?id=3&sid=S3CRET"), "g.php": FILE}, ["g.php?id=3"]),
+    "own path": ({"": web_page("?doc=x", "?dl=1"), "?doc=x": attachment("a"), "?dl=1": attachment("b")}, ["a", "b"]),
+    "versions": ({"": web_page("a.zip?year=1", "a.zip?year=2"), "a.zip": FILE}, ["a.1.zip", "a.zip"]),
+    "same content": ({"": web_page("a.zip", "a.zip?v=2"), "a.zip": Response(200, {"ETag": '"1"'}, b"x")}, ["a.zip"]),
+    "key": ({"": web_page("LICENSE?k=x", "run.php?k=y"), "LICENSE": FILE, "run.php": FILE}, ["LICENSE", "run.php"]),
+    "next page": (
+        {"": web_page("a.x", "?s=2"), "?s=2": web_page("b.x", "?s=3"), "?s=3": web_page("c.x", "?s=2")},
+        ["a.x", "b.x", "c.x"],
+    ),
+    "next page or folder": ({"": web_page("a.x", "?p=2"), "?p=2": web_page("b.x", "?p=1")}, ["a.x", "b.x"]),
+    "next document": ({"": web_page("a.x", "2.html"), "2.html": web_page("b.x"), "b.x": FILE}, ["2.html", "a.x", "b.x"]),
+    "other language": ({"": web_page("a.x", "?lang=de"), "?lang=de": web_page("a.x?lang=de", "?lang=en")}, ["a.x"]),
+    "viewer": ({"": web_page("a.x", "?view=a.x"), "?view=a.x": Response(500)}, ["a.x"]),
+    "viewer with a link": (
+        {"": web_page("?path=b.txt"), "?path=b.txt": web_page("?path=b.txt&raw=1"), "?path=b.txt&raw=1": FILE},
+        ["b.txt"],
+    ),
+    "folders like words": (
+        {"": web_page("?dir=Edit", "?dir=desc"), "?dir=Edit": web_page("Edit/a.x"), "?dir=desc": web_page("desc/b.x")},
+        ["Edit/a.x", "desc/b.x"],
+    ),
+    "folder like a number": ({"": web_page("?p=7"), "?p=7": web_page("?p=7&dl=a.x"), "?p=7&dl=a.x": FILE}, ["7/a.x"]),
+    "folder with a key": ({"": web_page("s/?k=1"), "s/?k=1": web_page("a.x")}, ["s/a.x"]),
+    "empty folder": ({"": web_page("a.x", "?dir=b.com"), "?dir=b.com": web_page("?dir=", title="b")}, ["a.x"]),
+    "file index.php": ({"": web_page("index.php"), "index.php": FILE}, ["index.php"]),
+    "script index.php": ({"": web_page("a.x", "index.php"), "index.php": web_page("a.x")}, ["a.x"]),
+    "footer": ({"": web_page("a.x", extra='<footer><a href="/KEYS.asc">KEYS.asc</a></footer>')}, ["a.x"]),
+    "readme": ({"": web_page("a.x", title=INDEX, extra='<p><a href="//b.test/Next.js">Next.js</a>')}, ["a.x"]),
+}  # fmt: skip
+
+
+def folder_site(pages: dict[str, Response]) -> Script:
+    return site({f"/d/{link}": page for link, page in pages.items()})
+
+
+@pytest.mark.parametrize("case", LINKS)
+async def test_each_link_is_followed_or_known_to_be_harmless(case: str) -> None:
+    pages, expected = LINKS[case]
+    found = await listing_of(folder_site(pages), "index")
+    assert ([entry.path for _, entry in found.entries], list(found.entries.skipped())) == (expected, [])
+
+
+@pytest.mark.parametrize(
+    ("pages", "path", "code", "is_blocking"),
+    [
+        ({"": web_page("a.x", "s/"), "s/": LOGIN}, "s", "other_page", True),
+        ({"": web_page("a.x", "?dir=s"), "?dir=s": BUSY}, "s", "other_page", True),
+        ({"": web_page("a.x", "?page=2"), "?page=2": BUSY}, "", "other_page", True),
+        ({"": web_page("a.x", "?s=2&token=secret"), "?s=2&token=secret": LOGIN}, "", "unknown_link", True),
+        ({"": web_page("a.x", "v.php?id=1"), "v.php": web_page("b.x")}, "", "unknown_link", True),
+        ({"": web_page("a.x", "?path=b.txt"), "?path=b.txt": web_page("?path=")}, "b.txt", "viewer", True),
+        ({"": web_page("a.x", "/browse/s/")}, "s", "elsewhere", True),
+        ({"": web_page("a.x", "s/", extra=TERMS), "s/": web_page(extra=TERMS)}, "", "link_else", False),
+        ({"": web_page("a.x", title=INDEX, extra='<a href="old.x">old.x@</a>')}, "old.x", "dead_link", False),
+        ({"": Response(200, HTML | {"Last-Modified": "x"}, web_page("a.x").body)}, "", "hidden", False),
+    ],
+)  # fmt: skip
+async def test_link_that_is_left_out_is_named(
+    pages: dict[str, Response], path: str, code: str, is_blocking: bool
+) -> None:
+    paths, skipped = await partly_listed(folder_site(pages), "index")
+    assert (paths, skipped.path, skipped.is_blocking) == (["a.x"], path, is_blocking)
+    assert skipped.reason.startswith(f"listing.{code}") and "secret" not in skipped.reason
+
+
+@pytest.mark.parametrize("link", ["?del=a.x", "?do=deleteFile&id=1", "remove.php?file=a.x", "a.x?rename", "?x=1"])
+async def test_command_is_named_but_not_requested(link: str) -> None:
+    def script(request: Request) -> Response:
+        asked.add(request.target)
+        return web_page("a.x", extra=f'<a href="{link}">{"Delete" if link == "?x=1" else ""}</a>')
+
+    asked: set[str] = set()
+    paths, skipped = await partly_listed(script, "index")
+    assert (paths, asked, skipped.is_blocking) == (["a.x"], {"/d/", "/d/a.x"}, False)
+
+
+async def test_link_to_another_node_of_a_script_is_not_followed() -> None:
+    script = folder_site({"?node=5": web_page("a.x", "?node=1"), "?node=1": web_page("above.x")})
+    found = await listing_of(script, "index", rest="?node=5")
+    assert [entry.path for _, entry in found.entries] == ["a.x"]
+    assert [entry.is_blocking for entry in found.entries.skipped()] == [True]
+
+
+@pytest.mark.parametrize(("before", "after"), [([9], [9, 10]), ([10, 9], [9]), ([2, 3], [1, 2, 3])])
+async def test_files_with_one_name_keep_their_numbers(before: list[int], after: list[int]) -> None:
+    async def listing(ids: list[int], key: str) -> Listing:
+        page = web_page(*(f"g.php?key={key}&id={number}" for number in ids))
+        return await listing_of(folder_site({"": page, "g.php": attachment("r.pdf")}), "index")
+
+    def paths_by_id(found: Listing) -> dict[int, str]:
+        return {int(entry.url.rpartition("=")[2]): entry.path for _, entry in found.entries}
+
+    old, new = await listing(before, "x"), await listing(after, "y")
+    assert new.namesakes
+    for _, entry in old.entries:
+        new.namesakes.restore(entry)
+    assert sorted(paths_by_id(new)) == after
+    assert all(paths_by_id(old).get(number, path) == path for number, path in paths_by_id(new).items())
+
+
+async def test_error_does_not_keep_its_page() -> None:
+    page = Response(207, body=properties("/d/" + "a" * 100_000).body)
+    with pytest.raises(ListingFailed) as caught:
+        await listing_of(lambda _: page, "webdav")
+    assert not any(frame.f_locals.get("body") for frame, _ in traceback.walk_tb(caught.tb))
 
 
 async def test_folder_without_a_slash_may_look_like_a_file() -> None:
@@ -240,6 +360,8 @@ async def test_nextcloud_share_is_read_with_webdav(rest: str) -> None:
     script = site({address: properties(address, f"{address}a")})
     for source in ("", "nextcloud"):
         assert list(await listed(script, source, rest=rest)) == ["a"]
+    assert folder_links.may_be_folder(f"https://a/{rest}")
+    assert list(await listed(script, rest=rest, detect=True)) == ["a"]
 
 
 async def test_large_pages_of_all_listings_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,92 @@
+"""Find the links in the HTML of an index page, in linear time."""
+
+import html
+import re
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+
+from ariacluster_node.system.concurrency import in_turns
+
+MAX_TEXT_BYTES = 2_048
+"""The part of a link's content that is read. Icons in SVG may come before the text."""
+
+# Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
+_TOKEN = re.compile(
+    rb"""<(?P<tag>a|base|link)\s(?P<attributes>(?:
+            [^<>=]{1,16384}+ | =\s{0,99}+(?:"[^"]{0,16384}+"|'[^']{0,16384}+'|(?!["'])[^\s<>]{0,16384}+)
+        ){1,48}+)>
+        (?:(?P<text>[^<]{0,1024}+)</a>
+            (?:\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
+        )?
+    | <(?P<boundary>/?(?:address|footer|header|nav|pre|table|ul|hr|p))(?=[\s/>])
+    | (?P<skipped><!--(?!-?>)|<script\b) | .[^<]{0,65536}+""",
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+_HREF = re.compile(rb"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
+_REL_NEXT = re.compile(rb"""(?:^|\s)rel\s*+=\s*+(?:["'][\w ]{0,99}?)?\bnext\b""", re.IGNORECASE)
+_ENTITY = re.compile(r"&#?\w{1,32};")
+"""In an attribute, `&copy` without a semicolon is no entity."""
+_END_OF_ANCHOR = re.compile(rb"</?a[\s>]", re.IGNORECASE)
+_TAG = re.compile(rb"<[^<>]*+>?")
+
+_FRAME = (b"address", b"footer", b"header", b"nav")
+
+
+class Anchor(NamedTuple):
+    """A tag that has a link."""
+
+    tag: bytes
+    """`a`, `base` or `link`."""
+    href: str
+    text: str
+    """Without the tags in it, such as an icon."""
+    size: int | None
+    """The file's size in bytes, if the page has it in the form of nginx."""
+    is_next: bool
+    """It has `rel="next"`."""
+    section: int
+    """A number that grows at the start and end of each list, table and paragraph."""
+    is_in_table: bool
+    """Its section is a `table` or `pre`, in which web servers list files."""
+    is_in_frame: bool
+    """It is in the header, footer or menu of the page."""
+
+
+async def anchors_in(body: bytes) -> AsyncIterator[Anchor]:
+    skip_to = b""
+    section = frame_depth = 0
+    is_in_table = False
+    async for token in in_turns(_TOKEN.finditer(body)):
+        if skip_to:
+            skip_to = b"" if skip_to in token[0].lower() else skip_to
+        elif token["skipped"]:
+            skip_to = b"-->" if token[0] == b"<!--" else b"</script"
+        elif token["boundary"]:
+            boundary = token["boundary"].lower()
+            section += 1
+            if boundary.removeprefix(b"/") in (b"pre", b"table"):
+                is_in_table = not boundary.startswith(b"/")
+            elif boundary in _FRAME:
+                frame_depth += 1
+            elif boundary[1:] in _FRAME:
+                frame_depth = max(frame_depth - 1, 0)
+        elif token["attributes"] and (found := _HREF.search(token["attributes"])):
+            href = b"".join(found.groups(b"")).strip().decode(errors="surrogateescape")
+            yield Anchor(
+                tag=token["tag"].lower(),
+                href=_ENTITY.sub(lambda entity: html.unescape(entity[0]), href),
+                text=_text_of(token),
+                size=int(token["size"]) if token["size"] else None,
+                is_next=bool(_REL_NEXT.search(token["attributes"])),
+                section=section,
+                is_in_table=is_in_table,
+                is_in_frame=frame_depth > 0,
+            )
+
+
+def _text_of(token: re.Match[bytes]) -> str:
+    if (text := token["text"]) is None:
+        start = token.end()
+        end = _END_OF_ANCHOR.search(token.string, start, start + MAX_TEXT_BYTES)
+        text = _TAG.sub(b"", token.string[start : end.start() if end else start + MAX_TEXT_BYTES])
+    return html.unescape(text.decode(errors="surrogateescape")).strip()

@@ -1,0 +1,87 @@
+"""Keep the names of files that have the same name on their server, such as two `report.pdf` behind `get.php?id=...`.
+
+A listing numbers such files without knowing the previous one. If it gave them each other's names, a sync would swap them.
+"""
+
+import re
+
+from msgspec.structs import replace
+
+from ariacluster.credential_detection import redact_url
+from ariacluster.domain.file_names import numbered
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.url_parser import split
+from ariacluster_node.sources.entry_table import EntryTable, TemporaryDatabase
+
+
+class Namesakes:
+    """The files in `entries` whose link doesn't follow from their path."""
+
+    def __init__(self, entries: EntryTable) -> None:
+        self._entries = entries
+        self._database: TemporaryDatabase | None = None
+        """Most listings have no such files."""
+
+    def __bool__(self) -> bool:
+        return self._database is not None
+
+    def note(self, entry: Entry) -> None:
+        """Remember the path that a file wants, before it gets a number."""
+        if not (entry.is_renamed or "?" in entry.url):
+            return
+        if self._database is None:
+            self._database = TemporaryDatabase()
+            self._database.run("CREATE TABLE files (link TEXT PRIMARY KEY, public_link, wanted, path) WITHOUT ROWID")
+            self._database.run("CREATE INDEX by_public_link ON files (public_link)")
+        link = _link_of(entry)
+        self._database.run("REPLACE INTO files VALUES (?, ?, ?3, ?3)", link, redact_url(link), entry.path)
+
+    def note_move(self, entry: Entry) -> None:
+        """Remember the new path of a file."""
+        if self._database:
+            self._database.run("UPDATE files SET path = ? WHERE link = ?", entry.path, _link_of(entry))
+
+    def restore(self, old: Entry) -> None:
+        """Give the file that has the link of an entry of the previous listing that entry's path."""
+        if not (found := self._find(old)):
+            return
+        wanted, path = found
+        moved = self._entries.find(path)
+        if path == old.path or not moved or self._entries.is_folder(old.path) or not _is_numbered(old.path, wanted):
+            return
+        self._entries.remove(path)
+        if other := self._entries.find(old.path):
+            self._entries.remove(old.path)
+            self._add(replace(other[1], path=path, is_renamed=True))
+        self._add(replace(moved[1], path=old.path, is_renamed=old.is_renamed))
+
+    def _add(self, entry: Entry) -> None:
+        self._entries.add(entry)
+        self.note_move(entry)
+
+    def _find(self, old: Entry) -> tuple[str, str] | None:
+        """Return the wanted and the current path of the file with the same link. Its keys may have changed."""
+        assert self._database is not None
+        run, link = self._database.run, _link_of(old)
+        rows = run("SELECT link, wanted, path FROM files WHERE link = ?", link).fetchall()
+        if not rows:
+            query = "SELECT link, wanted, path FROM files WHERE public_link = ? LIMIT 2"
+            rows = run(query, redact_url(link)).fetchall()
+        if len(rows) != 1:
+            return None
+        # No other entry may claim it by a link that is only similar.
+        run("UPDATE files SET public_link = NULL WHERE link = ?", rows[0][0])
+        return rows[0][1], rows[0][2]
+
+
+def _link_of(entry: Entry) -> str:
+    """Return the link without its server and login, which may change."""
+    url = split(entry.url)
+    return f"{url.path}?{url.query}"
+
+
+def _is_numbered(path: str, wanted: str) -> bool:
+    """Return whether a path is `wanted`, with or without a number."""
+    folder, slash, name = wanted.rpartition("/")
+    numbers = re.findall(r"\.([0-9]{1,7})", path.rpartition("/")[2])
+    return path == wanted or any(path == folder + slash + numbered(name, int(number)) for number in numbers)
