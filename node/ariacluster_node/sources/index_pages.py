@@ -60,6 +60,9 @@ CADDY_FILE_LIMIT = 10_000
 MAX_SUSPECTS = 10
 """Names without an extension that are tested for being folders, on each page that marks no folder with a slash."""
 
+MAX_SAMPLES = 5
+"""Files on a page such as `?lang=de` that are compared with those of the same name on the folder's own page."""
+
 SPARE_SIDE_PAGES = 100
 """A folder may have this many pages that are read only to see what they link to, and one more for each entry."""
 
@@ -433,6 +436,7 @@ class _Site:
             path = target.child.name if target.from_top else folder.path_of(target.child.name)
             return not folder.has_link(path, target.child.variant)
 
+        samples_left = MAX_SAMPLES
         own_fields = reading.place.fields + place_of_page(page.url).fields
         without_own_fields = self._links_on(page, reading.place._replace(fields=own_fields))
         async for anchor, target in _targets(page, self._links_on(page, reading.place)):
@@ -440,6 +444,23 @@ class _Site:
                 shorter = without_own_fields.target_of(anchor.href, anchor.text, None)
                 if is_new(shorter) or isinstance(shorter, FurtherPage):
                     yield target
+                elif (
+                    samples_left
+                    and isinstance(shorter, Found)
+                    and not (shorter.child.variant or shorter.child.is_folder)
+                ):
+                    samples_left -= 1
+                    if await self._query_matters(target.child.url):
+                        yield target
+
+    async def _query_matters(self, url: str) -> bool:
+        """Return whether a link such as `a.csv?year=2023` leads to another file than `a.csv`."""
+        try:
+            plain, variant = await self._head(url.partition("?")[0]), await self._head(url)
+        except GatewayError:
+            return False
+        is_same = (plain.size, plain.headers.get("ETag")) == (variant.size, variant.headers.get("ETag"))
+        return not (is_same or _is_page(plain))
 
     async def _read_document(self, reading: _Reading, child: Child) -> None:
         """Add the files that a page such as `page2.html` links to."""

@@ -232,6 +232,10 @@ LINKS: dict[str, tuple[dict[str, Response], list[str]]] = {
     "next page or folder": ({"": web_page("a.x", "?p=2"), "?p=2": web_page("b.x", "?p=1")}, ["a.x", "b.x"]),
     "next document": ({"": web_page("a.x", "2.html"), "2.html": web_page("b.x"), "b.x": FILE}, ["2.html", "a.x", "b.x"]),
     "other language": ({"": web_page("a.x", "?lang=de"), "?lang=de": web_page("a.x?lang=de", "?lang=en")}, ["a.x"]),
+    "other year": (
+        {"": web_page("a.x", "?y=1"), "?y=1": web_page("a.x?y=1"), "a.x": FILE, "a.x?y=1": Response(body=b"older")},
+        ["a.1.x", "a.x"],
+    ),
     "viewer": ({"": web_page("a.x", "?view=a.x"), "?view=a.x": Response(500)}, ["a.x"]),
     "viewer with a link": (
         {"": web_page("?path=b.txt"), "?path=b.txt": web_page("?path=b.txt&raw=1"), "?path=b.txt&raw=1": FILE},
