@@ -42,7 +42,7 @@ def is_finished(task: TaskResource) -> bool:
 
 def _has_failed(task: TaskResource) -> bool:
     if task.status == TaskState.COMPLETED:
-        lacks_room = any(transfer.reason_code == "storage.no_room" for transfer in task.transfers)
+        lacks_room = any(transfer.reason_code.startswith("storage.no_room") for transfer in task.transfers)
         return lacks_room or task.reason_code == "copy.too_few" or bool(task.transfers and not task.locations)
     return task.status in FINAL_STATES
 

@@ -93,8 +93,8 @@ class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):
 class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
     """The files that a request selects. `tree`: at most 5,000 entries, the upper levels first. `excluded_count`: files that the
     patterns leave out. `folder`: where they go, relative to the download folder of `deliver_to_name`. `group`: the id of the
-    group, if it exists. `space_problem`: why the files don't fit, empty if they do. `free_bytes`: on the fullest node that
-    must have them all, if known."""
+    group, if it exists. `space_problem`: why the files don't fit, empty if they do. `free_bytes`: on the fullest target,
+    if known."""
 
     name: str
     folder: str

@@ -5,7 +5,10 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import Task
-from ariacluster_node.storage.disk_account import Reservation
+from ariacluster_node.storage.disk_account import NoRoom, Reservation
+from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.parts import Forecast
 from ariacluster_node.storage.stored_files import StoredFiles
 
 FILE_OVERHEAD_BYTES = 5_000
@@ -19,10 +22,11 @@ class GroupSpace:
     """The space for one run or one copy of `group`. The methods raise `NoRoom`. Call `close` in the end.
 
     A file that replaces another one needs both for a moment. That is its overlap. The group must have room for the largest
-    overlap, and replaces more files at a time only if there is room for them, too.
+    overlap, and replaces more files at a time only if there is room for them, too. A file whose name another one keeps
+    needs its whole size.
     """
 
-    def __init__(self, files: StoredFiles, group: Task, *, is_copy: bool) -> None:
+    def __init__(self, files: StoredFiles, group: Task, head: Manifest, *, is_copy: bool) -> None:
         self.reservation = Reservation(files.account, [files.staging_of(group.id)], is_copy=is_copy)
         self.staging: Reservation | None = None
         """Set if the group is on a further disk. Its large files pass through the download folder's own."""
@@ -30,6 +34,7 @@ class GroupSpace:
         """There is no room to replace all files at once."""
         self._files = files
         self._group = group
+        self._head = head
         self._overlap_room = 0
         self._overlap_in_use = 0
         self._overlap_returned = asyncio.Event()
@@ -47,31 +52,48 @@ class GroupSpace:
         # Only a result has the sizes that the listing lacks.
         size = group.result.total_bytes if group.result else listing.total_bytes
         count, all_overlaps, largest_overlap = listing.file_count, 0, 0
+        keeps_older = False
         if await self._files.exists(group.spec.path):
             for index in range(len(listing.pages)):
                 entries = await read_page(listing, index)
-                rows, faults, _ = await self._files.look(group.id, numbers_of_page(index))
+                # This comes first because it frees space: files that have waited aside replace the older ones.
+                findings = await self._files.check_page(self._head, numbers_of_page(index))
+                rows = findings.files
                 lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
-                for number in lacking.keys() & rows.keys() - faults.keys():
+                for number in lacking.keys() & rows.keys() - findings.losses.keys():
                     if rows[number].is_for(lacking[number]):
                         listed_size = lacking.pop(number).size or 0
                         size -= rows[number].size if group.result else listed_size
                         count -= 1
-                overlaps = (await self.overlaps(lacking)).values()
-                count -= len(overlaps)
-                all_overlaps += sum(overlaps)
-                largest_overlap = max([largest_overlap, *overlaps])
-        await self.reservation.grow_to(size - all_overlaps + largest_overlap + count * FILE_OVERHEAD_BYTES)
+                forecast = await self.forecast(lacking)
+                size -= sum(lacking[number].size or 0 for number in forecast.inherited)
+                count -= len(forecast.inherited) + len(forecast.overlaps)
+                all_overlaps += sum(forecast.overlaps.values())
+                largest_overlap = max([largest_overlap, *forecast.overlaps.values()])
+                keeps_older |= forecast.keeps_older or any(row.yields_to_older for row in rows.values())
+        try:
+            await self.reservation.grow_to(size - all_overlaps + largest_overlap + count * FILE_OVERHEAD_BYTES)
+        except NoRoom as refusal:
+            if keeps_older:
+                refusal.advise_replacing(group.id)
+            raise
         self._overlap_room = largest_overlap
         if all_overlaps > largest_overlap:
             self._overlap_room += await self.reservation.add_up_to(all_overlaps - largest_overlap)
         self.is_tight = self._overlap_room < all_overlaps
 
-    async def overlaps(self, lacking: Mapping[int, Entry]) -> dict[int, int]:
-        """Return the overlaps in bytes by number, for those of the entries at whose paths there is a file."""
-        paths = {number: f"{self._group.spec.path}/{entry.path}" for number, entry in lacking.items() if entry.size}
-        sizes = await self._files.sizes_at(paths) if paths else {}
-        return {number: min(size, lacking[number].size or 0) for number, size in sizes.items()}
+    async def forecast(self, lacking: Mapping[int, Entry]) -> Forecast:
+        """Return what will become of the files that are at the paths of these entries."""
+        wanted = {}
+        for number, entry in lacking.items():
+            if entry.size:
+                name = f"{self._group.spec.out}/{entry.path}"
+                wanted[number] = ManifestFile(name=name, size=entry.size, modified=0, checksum=entry.checksum or "")
+        return await self._files.forecast(self._head, wanted)
+
+    def bytes_at_once(self, wanted: int) -> int:
+        """Return how many of these bytes may be written before any of their files is published."""
+        return min(wanted, self._overlap_room) if self.is_tight else wanted
 
     async def take_overlap(self, overlap: int) -> None:
         """Wait until the other replacements leave room for this one."""

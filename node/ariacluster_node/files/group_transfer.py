@@ -135,8 +135,8 @@ class GroupTransfer:
         self, context: TransferContext, group: Task, check_wanted: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         is_copy = group.assigned_to != context.replica.node_id
-        self.space = GroupSpace(context.files, group, is_copy=is_copy)
         self.head = head_of(group, context.files.folder)
+        self.space = GroupSpace(context.files, group, self.head, is_copy=is_copy)
         self.published_files = self.published_bytes = 0
         self.begun: dict[int, _Begun] = {}
         """The large files that are arriving, by their numbers at the senders."""
@@ -193,7 +193,7 @@ class GroupTransfer:
         # A batch can't keep to a speed limit.
         unlimited = [member for member in senders.members if not member.limits.upload_limit]
         if unlimited and not self._context.bandwidth.throttle.is_active:
-            for batch in _batches(offers):
+            for batch in _batches(offers, self.space.bytes_at_once(MAX_BATCH_BYTES)):
                 arrived = await self._fetch_batch(senders._replace(members=unlimited), batch)
                 errors |= await self._publish(arrived, on_published)
                 for number in arrived:
@@ -305,15 +305,15 @@ class GroupTransfer:
         return with_version(own, row)
 
 
-def _batches(offers: Mapping[int, Offer]) -> Iterator[dict[int, Offer]]:
+def _batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, Offer]]:
     batch: dict[int, Offer] = {}
-    room = MAX_BATCH_BYTES
+    room = max_bytes
     for number, offer in offers.items():
         if offer.row.size > BLOCK_BYTES:
             continue
-        if offer.row.size > room or len(batch) == MAX_BATCH_FILES:
+        if batch and (offer.row.size > room or len(batch) == MAX_BATCH_FILES):
             yield batch
-            batch, room = {}, MAX_BATCH_BYTES
+            batch, room = {}, max_bytes
         batch[number] = offer
         room -= offer.row.size
     if batch:

@@ -308,9 +308,16 @@ class TaskFiles:
         if numbers.start > MAX_ENTRIES:
             return {}
         request = RowsRequest(task=group.id, first=numbers.start, count=len(numbers))
+        return (await self._ask_for_rows(node, request)).rows
+
+    async def bytes_below(self, group_id: str, path: str, node: str) -> int:
+        """Return the bytes that a node has in the folder of a group, whoever has put them there. Raises `Unavailable`."""
+        return (await self._ask_for_rows(node, RowsRequest(task=group_id, count=0, measure=path))).measured_bytes
+
+    async def _ask_for_rows(self, node: str, request: RowsRequest) -> Rows:
         if node == self._replica.node_id:
-            return (await self.own_rows(request)).rows
-        return (await self._peers.fetch_rows(self._address_of(node), request)).rows
+            return await self.own_rows(request)
+        return await self._peers.fetch_rows(self._address_of(node), request)
 
     async def running_source(self, ref: FilesRef) -> Source:
         """Return this node's running download for the nodes that follow it."""

@@ -85,6 +85,13 @@ class DownloadedFiles:
             async for _, entry in in_turns(page.items()):
                 yield entry
 
+    async def bytes_below(self, group_id: str, path: str, node: str) -> int:
+        """See `TaskFiles.bytes_below`. A node that doesn't answer counts as having none."""
+        with suppress(AriaClusterError, TimeoutError):
+            async with asyncio.timeout(ROWS_TIMEOUT_S):
+                return await self.task_files.bytes_below(group_id, path, node)
+        return 0
+
     async def _rows(self, group: Task, numbers: range, nodes: dict[str, str]) -> dict[str, _Rows]:
         """Return the rows of the folders whose node answers."""
         rows: dict[str, _Rows] = {}

@@ -217,19 +217,25 @@ class Plan:
         return [self.new, self.retried, self.changed] if self.replaces else [self.new, self.retried]
 
     @property
-    def added_bytes(self) -> int:
-        """The disk space that a keeper with the whole folder needs for the `downloads`."""
-        freed = self.replaced_bytes - self.largest_replaced if self.replaces else 0
-        return sum(files.total_bytes for files in self.downloads) - freed
+    def replacement_bytes(self) -> int:
+        """The disk space that a keeper needs to replace the `changed` files."""
+        return self.changed.total_bytes - self.replaced_bytes + self.largest_replaced if self.replaces else 0
 
     @property
     def changes_files(self) -> bool:
         if self.draft.skipped.for_log() != self.draft.old.skipped:  # They decide whether the group completes.
             return True
-        has_kept_files = self.known is not None and any(copy.kept for copy in self.known.copies)
-        if self.replaces and has_kept_files:  # They may be older versions, which can be replaced now.
+        if self.replaces and self._may_keep_older_files:
             return True
         return self.has_gaps or any(files.count for files in (*self.downloads, self.dropped))
+
+    @property
+    def _may_keep_older_files(self) -> bool:
+        """Whether a keeper may have files of an earlier download. They are reported only when it has all others."""
+        if self.known is None:
+            return False
+        is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at
+        return is_unreported or any(copy.kept for copy in self.known.copies)
 
     def select(self, entry: Entry) -> None:
         self.selected.add(entry)

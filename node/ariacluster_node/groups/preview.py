@@ -4,10 +4,8 @@ from collections.abc import Collection, Sequence
 from itertools import islice
 
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import Copies
 from ariacluster.protocol.groups import MAX_TREE_ENTRIES, TreeEntry
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.system.response_budget import fitting
 
 
@@ -36,11 +34,9 @@ class Tree:
         return fitting(islice(tree, MAX_TREE_ENTRIES))
 
 
-def holders_of(keepers: Collection[str], copies: Copies | None, nodes: Sequence[Candidate]) -> list[Candidate]:
-    """Return a node for each of these folders, and for those that `copies` will add. Nodes that haven't reported their disk
-    are left out, and so are absent ones: a laptop that has left with a full disk must not block the others."""
+def holders_of(folders: Collection[str], nodes: Sequence[Candidate]) -> list[Candidate]:
+    """Return a node for each of these folders. Nodes that haven't reported their disk are left out, and so are absent
+    ones: a laptop that has left with a full disk must not block the others."""
     present = (node for node in nodes if node.view.online and node.view.report)
     known = {node.view.member.folder: node for node in present if not node.view.member.witness}
-    others = sorted((node for folder, node in known.items() if folder not in keepers), key=lambda node: -node.free)
-    further = len(others) if copies == ALL else max(0, int(copies or 0) - len(keepers))
-    return [*(known[folder] for folder in keepers if folder in known), *others[:further]]
+    return [known[folder] for folder in folders if folder in known]

@@ -28,6 +28,7 @@ from ariacluster_node.groups.list_planning import ListPlanner, shared_options
 from ariacluster_node.groups.plan import Draft, Plan
 from ariacluster_node.groups.preview import Tree, holders_of
 from ariacluster_node.scheduler import decisions
+from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Edit, Submit, Sync
@@ -81,7 +82,7 @@ class Groups:
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
         """Return what `add` would do."""
         async with self._planned(request, by_owner, tree := Tree()) as plan:
-            free_bytes, problem = self._space(plan)
+            free_bytes, problem = await self._space(plan)
             is_everywhere = plan.spec.copies == ALL
             return GroupPreview(
                 name=plan.spec.out or "",
@@ -109,7 +110,7 @@ class Groups:
         async with lock, self._planned(request, by_owner) as plan:
             if not plan.selected.count:
                 raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
-            self._check_space(plan, request.defaults.force)
+            await self._check_space(plan, request.defaults.force)
             new_keepers = self._names(self._new_keepers(plan)) if plan.known else []
             await (self._commit_sync if plan.known else self._commit_new)(plan, paused=request.defaults.paused)
         self._previews.pop(plan.listing_id, None)
@@ -134,9 +135,9 @@ class Groups:
             if not draft.files.count:
                 raise InvalidInput("group.nothing_selected", total=plan.dropped.count, field="exclude")
             if not request.dry_run:
-                self._check_space(plan, request.force)
+                await self._check_space(plan, request.force)
                 await self._commit_sync(plan, paused=False)
-        problem = self._space(plan)[1] if request.dry_run else ""
+        problem = (await self._space(plan))[1] if request.dry_run else ""
         return GroupResult(
             task=self.task_actions.show(plan.id), changes=plan.changes(), **text_fields("space_problem", problem)
         )
@@ -334,24 +335,37 @@ class Groups:
         folders = self._folders
         return sorted(folders[keeper].members[0].name for keeper in keepers)
 
-    def _space(self, plan: Plan) -> tuple[int | None, str]:
-        """Return the free bytes of the keeper that will be the fullest, and a message if its files need more."""
+    async def _space(self, plan: Plan) -> tuple[int | None, str]:
+        """Return the free bytes of the target that will be the fullest, and a message if its files can't fit.
+
+        Other keepers refuse nothing, because the group doesn't wait for them.
+        """
         nodes = decisions.candidates(self.replica.state, self.node_status.views())
-        old_keepers = self._old_keepers(plan)
+        targets = named_folders(plan.target or plan.spec.deliver_to, self._folders)
         needs = []
-        for node in holders_of(self._keepers(plan), plan.spec.copies, nodes):
+        for node in holders_of([keeper for keeper in self._keepers(plan) if keeper in targets], nodes):
             if node.view.report and node.view.report.disk_free == UNKNOWN_FREE:
                 continue
-            size = plan.added_bytes if node.view.member.folder in old_keepers else plan.draft.files.total_bytes
-            needs.append((max(0, node.free), size, node.view.member.name))
+            needs.append((max(0, node.free), await self._least_need(plan, node), node.view.member.name))
         if not needs:
             return None, ""
         free, size, name = min(needs, key=lambda need: need[0] - need[1])
         problem = message("group.no_space", size=format_size(size), free=format_size(free), node=name)
         return free, problem if size > free else ""
 
-    def _check_space(self, plan: Plan, force: bool) -> None:
-        if not force and (problem := self._space(plan)[1]):
+    async def _least_need(self, plan: Plan, node: Candidate) -> int:
+        """Return the bytes that a node needs at least. It finds the exact number itself before it begins; see `GroupSpace`."""
+        total = plan.draft.files.total_bytes
+        is_keeper = node.view.member.folder in self._old_keepers(plan)
+        new, replacement = (plan.new.total_bytes, plan.replacement_bytes) if is_keeper else (total, 0)
+        if new and new + replacement > node.free:
+            # The group may inherit or replace the files that an earlier download has left in its folder.
+            present = await self.downloaded.bytes_below(plan.id, plan.spec.path, node.id)
+            new = min(new, max(0, total - present))
+        return new + replacement
+
+    async def _check_space(self, plan: Plan, force: bool) -> None:
+        if not force and (problem := (await self._space(plan))[1]):
             raise NotEnoughSpace(problem)
 
     # -- committing ---------------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from ariacluster.domain.task import CopyJob, FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
 from ariacluster_node.state.origin_servers import Access, Hold, hold_reason, origins_of, with_cause
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, counts_tries
@@ -372,7 +373,9 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
             message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
         size = min(dict(task.needed_space).get(c.id, task.size) for c in usable)
-        return message("waiting.disk", size=format_size(size), nodes=available)
+        reason = message("waiting.disk", size=format_size(size), nodes=available)
+        keeps_older = task.reason.startswith(NO_ROOM_BESIDE_OLDER)
+        return message(NO_ROOM_BESIDE_OLDER, error=reason, id=task.id) if keeps_older else reason
     suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
     with_room = [c for c in suitable if c.accepts(task)]
     if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):

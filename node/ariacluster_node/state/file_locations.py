@@ -19,6 +19,9 @@ INCOMPLETE = (CopyState.WANTED, CopyState.PARTIAL)
 NO_ROOM = "storage.no_room"
 """The error of a copy that doesn't fit on its disk."""
 
+NO_ROOM_BESIDE_OLDER = "storage.no_room_beside_older"
+"""A kind of `NO_ROOM`, and so it begins with that code."""
+
 
 class Folder(NamedTuple):
     """The nodes that have one download folder, those that can work in it first."""

@@ -13,8 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
-from ariacluster_node.state.file_locations import NO_ROOM
+from ariacluster_node.state.file_locations import NO_ROOM, NO_ROOM_BESIDE_OLDER
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
@@ -38,6 +39,11 @@ class NoRoom(Unavailable):
         self.available = available
         self.is_main_disk = is_main_disk
         """False for a further disk below the download folder, whose free space the leader doesn't know."""
+
+    def advise_replacing(self, group_id: str) -> None:
+        """Add to the message that the group needs less room if it replaces the files of an earlier download."""
+        self.message = message(NO_ROOM_BESIDE_OLDER, error=self.message, id=group_id)
+        self.detail = to_text(self.message)
 
 
 class DiskAccount:
@@ -201,7 +207,7 @@ class Reservation:
     def count_arrived(self) -> None:
         """Blocking."""
         released = self._released
-        arrived = sum(map(_allocated_bytes, self.folders))
+        arrived = sum(map(allocated_bytes, self.folders))
         # A file that was published meanwhile may be in the count, but is no longer in `size`.
         self.arrived = arrived if released == self._released else 0
         self.counted_at = time.monotonic()
@@ -219,7 +225,8 @@ def _device_of(folder: Path) -> int:
     return 0
 
 
-def _allocated_bytes(folder: Path) -> int:
+def allocated_bytes(folder: Path) -> int:
+    """Return the space that the files below the folder take on their disk. Blocking."""
     total = 0
     for parent, _, names in os.walk(folder):
         for name in names:

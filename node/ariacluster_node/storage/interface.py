@@ -185,6 +185,8 @@ class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Instead of the numbers from `first` on, return up to `count` rows that have changed after this `Rows.cursor`."""
     proof_in: str = ""
     """The id of the folder that must answer, after it has hashed and checked the files."""
+    measure: str = ""
+    """Instead of rows, return the bytes in the folder with this path. The group need not exist yet."""
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -196,6 +198,8 @@ class Rows(msgspec.Struct, frozen=True):
     cursor: int = 0
     running: dict[int, ListedFile] = {}
     """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
+    measured_bytes: int = 0
+    """See `RowsRequest.measure`."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True):

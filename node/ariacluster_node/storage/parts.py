@@ -10,6 +10,7 @@ import os
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -56,6 +57,18 @@ class _Staged(NamedTuple):
 
     source: str
     row: ManifestFile
+
+
+@dataclass
+class Forecast:
+    """What publishing will do with the files that have the names of new ones. Those that it doesn't name stay."""
+
+    inherited: set[int] = field(default_factory=set)
+    """The numbers of the new files that need not be fetched."""
+    overlaps: dict[int, int] = field(default_factory=dict)
+    """By number: the bytes that a new file needs only until it is published, because one of the two files goes then."""
+    keeps_older: bool = False
+    """A file of an earlier download stays, because nobody has asked to replace it."""
 
 
 class PartPublisher:
@@ -111,16 +124,38 @@ class PartPublisher:
             for number, row in wanted.items():
                 if number in old and old[number].path:
                     continue
-                owners = self._manifests.owners_of(f"{head.dir}/{row.name}".lstrip("/"))
-                if not owners or not owners[0].is_left_to(head) or is_used_by_others(head, owners):
-                    continue
-                writer, _, file, _ = owners[0]
-                if _has_same_content(file, row) and self._publisher.is_as_written(file):
+                owners = self._manifests.owners_of(path_in(head, row))
+                if self._is_left_over(head, owners) and _has_same_content(owners[0].file, row):
+                    writer, _, file, _ = owners[0]
                     inherited = replace(file, name=row.name, claim=claim, written_by=file.written_by or writer.id)
                     rows[number] = with_version(inherited, row)
                     head = replace(head, ignores_case=writer.ignores_case)
             self._manifests.save_part(head, rows)
         return rows
+
+    def forecast(self, head: Manifest, wanted: Mapping[int, ManifestFile], sizes: Mapping[int, int]) -> Forecast:
+        """Foresee `inherit` and `publish` for the `wanted` files at whose paths there are files with these `sizes`."""
+        forecast = Forecast()
+        with self._manifests.current():
+            for number, size in sizes.items():
+                row = wanted[number]
+                path = path_in(head, row)
+                owners = self._manifests.owners_of(path)
+                is_left_over = self._is_left_over(head, owners)
+                may_be_identical = size == row.size and not (owners and _is_known_to_differ(owners[0].file, row))
+                if is_left_over and _has_same_content(owners[0].file, row):
+                    forecast.inherited.add(number)
+                elif may_be_identical or self._publisher.replaceable(path, head, own_name=row.name):
+                    forecast.overlaps[number] = min(size, row.size)
+                elif is_left_over:
+                    forecast.keeps_older = True
+        return forecast
+
+    def _is_left_over(self, head: Manifest, owners: list[Owner]) -> bool:
+        """Return whether a gone group has left the file with these owners to this group, with the bytes that it wrote."""
+        if not owners or not owners[0].is_left_to(head) or is_used_by_others(head, owners):
+            return False
+        return self._publisher.has_its_bytes(owners[0].file)
 
     def discard_originals(self, group_id: str) -> None:
         """Delete the displaced files of a group that is gone. Raises `OSError`."""
@@ -202,6 +237,8 @@ class PartPublisher:
             found = replace(row, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
             if has_owner(target, head.id) and (is_own or owner is None):
                 return found  # Another attempt in this folder was faster.
+            if owner is None and old and old.is_displaced and old.has_entry_of(row):
+                return replace(row, replaces=found.fingerprint)  # The user has undone an edit.
             if owner is None or not is_unchanged(status, owner.file.size, owner.file.modified):
                 return replace(found, is_borrowed=True)
             # The new claim also keeps a deletion that is due from taking the file away.
@@ -219,7 +256,7 @@ class PartPublisher:
 
     def _displace(self, head: Manifest, file: _Staged, owners: list[Owner]) -> ManifestFile:
         """Return the row of a file whose name another one keeps. Raises `Unavailable` if that is not just the user's choice."""
-        writer = owners[0] if owners and self._publisher.is_as_written(owners[0].file) else None
+        writer = owners[0] if owners and self._publisher.has_its_bytes(owners[0].file) else None
         is_listed = writer is not None and (writer.fate is Fate.LISTED or is_used_by_others(head, owners))
         if head.is_kept and (is_listed or (self._root / file.row.path).is_dir()):
             raise Unavailable(OTHER_CONTENT, path=file.row.path)
@@ -304,6 +341,17 @@ def _has_same_content(file: ManifestFile, wanted: ManifestFile) -> bool:
     if wanted.digests and wanted.is_hashed and file.is_hashed:
         return file.digests == wanted.digests
     return bool(wanted.checksum) and file.checksum == wanted.checksum
+
+
+def _is_known_to_differ(file: ManifestFile, wanted: ManifestFile) -> bool:
+    """Return whether the file is edited or has another checksum. Otherwise only the download can tell."""
+    has_checksums = bool(file.checksum and wanted.checksum)
+    return bool(file.mismatch) or (has_checksums and file.checksum != wanted.checksum)
+
+
+def path_in(head: Manifest, row: ManifestFile) -> str:
+    """Return the path below the download folder that a group's file is meant to get."""
+    return f"{head.dir}/{row.name}".lstrip("/")
 
 
 def without_place(row: ManifestFile) -> ManifestFile:

@@ -235,19 +235,29 @@ class Publisher:
         """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
         check has found it, see `StoredFiles.check_in_the_way`. `own_name`: that of a group's file."""
         owners = self._manifests.owners_of(path) if os.path.lexists(self._root / path) else []
-        if owners and _may_replace(manifest, own_name, owners) and self.is_as_written(owners[0].file):
+        if owners and _may_replace(manifest, own_name, owners) and self.has_its_bytes(owners[0].file):
             return owners[0].file.fingerprint
         return ""
 
+    def has_its_bytes(self, file: ManifestFile) -> bool:
+        """Like `is_as_written`, but also true if an edit was undone, and the last check has found the file's digests."""
+        status = self._status_as_checked(file)
+        return status is not None and (file.is_hashed or is_unchanged(status, file.size, file.modified))
+
     def is_as_written(self, file: ManifestFile) -> bool:
         """Return whether this program has written the file, and nobody has touched it since its last check."""
+        status = self._status_as_checked(file)
+        return status is not None and is_unchanged(status, file.size, file.modified)
+
+    def _status_as_checked(self, file: ManifestFile) -> os.stat_result | None:
+        """Return the status of a file that this program has written, if it still has its fingerprint."""
         if file.is_borrowed or file.is_doubted:
-            return False
+            return None
         try:
             status = os.lstat(self._root / file.path)
         except (FileNotFoundError, NotADirectoryError):
-            return False
-        return fingerprint_of(status) == file.fingerprint and is_unchanged(status, file.size, file.modified)
+            return None
+        return status if fingerprint_of(status) == file.fingerprint else None
 
     def _overwrite(self, source: Path, move: Move) -> bool:
         """Replace the target, unless it has changed since the plan, which may be from before a crash."""

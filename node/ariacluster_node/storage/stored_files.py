@@ -24,9 +24,9 @@ from msgspec.structs import replace
 
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
-from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.file_names import portable_paths, split_path
 from ariacluster.domain.name_conflicts import CHANGED
-from ariacluster_node.storage.disk_account import DiskAccount
+from ariacluster_node.storage.disk_account import DiskAccount, allocated_bytes
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.findings import Depth, Findings, Proof
 from ariacluster_node.storage.interface import (
@@ -43,7 +43,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
 from ariacluster_node.storage.open_files import LocalFile, StoredFile
-from ariacluster_node.storage.parts import PartPublisher, digest_of_small, without_place
+from ariacluster_node.storage.parts import Forecast, PartPublisher, digest_of_small, path_in, without_place
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
     DATA,
@@ -533,18 +533,6 @@ class StoredFiles:
         """Return whether there is anything at this path below the download folder."""
         return await _read(os.path.lexists, self._root / path)
 
-    async def sizes_at(self, paths: Mapping[int, str]) -> dict[int, int]:
-        """Return the sizes of those files that exist, by the keys of their paths."""
-
-        def measure() -> dict[int, int]:
-            sizes = {}
-            for key, path in paths.items():
-                with suppress(OSError, ValueError):
-                    sizes[key] = os.lstat(f"{self._root}/{path}").st_size
-            return sizes
-
-        return await _read(measure)
-
     async def is_staged(self, task_id: str) -> bool:
         """Return whether the task has a staging folder on this node: its download is not reported yet, or it seeds."""
         return await _read(os.path.lexists, self._folder.of_task(task_id))
@@ -624,6 +612,8 @@ class StoredFiles:
 
     async def rows(self, request: RowsRequest) -> Rows:
         """Return rows of a group's manifest, with the faults of their files unless the request has a cursor."""
+        if request.measure:
+            return Rows({}, measured_bytes=await _read(self._bytes_below, request.measure))
         last = await _read(self._manifests.last_number, request.task)
         if request.after is not None:
             files, cursor = await _read(self._manifests.changed_after, request.task, request.after, request.count)
@@ -714,6 +704,26 @@ class StoredFiles:
             return {}
         await self.check_in_the_way(head.dir, [row.name for row in wanted.values()])
         return await in_thread("storage.cannot_write", self._parts.inherit, head, wanted)
+
+    async def forecast(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> Forecast:
+        """Return what publishing these files of a group will do with those that have their names now."""
+
+        def measure() -> dict[int, int]:
+            sizes = {}
+            for number, row in wanted.items():
+                with suppress(OSError, ValueError):
+                    sizes[number] = os.lstat(f"{self._root}/{path_in(head, row)}").st_size
+            return sizes
+
+        if not (wanted and (sizes := await _read(measure))):
+            return Forecast()
+        await self.check_in_the_way(head.dir, [wanted[number].name for number in sizes])
+        return await _read(self._parts.forecast, head, wanted, sizes)
+
+    def _bytes_below(self, path: str) -> int:
+        split_path(path)
+        is_missing = bool(missing_folders(self._root, path))
+        return 0 if is_missing else allocated_bytes(self._root / path)
 
     async def _has_predecessor(self, head: Manifest) -> bool:
         return any(gone.source == head.source for gone in await _read(self._manifests.gone_groups))

@@ -226,7 +226,7 @@ class GroupRun:
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
                         continue
                     await self._peers.take_lacking(index, lacking)
-                    overlaps = await self._space.overlaps(lacking)
+                    overlaps = (await self._space.forecast(lacking)).overlaps
                     # The user may have deleted files since the group's space was reserved.
                     await self._space.reservation.grow_to(
                         sum(entry.size or 0 for entry in lacking.values()) - sum(overlaps.values())

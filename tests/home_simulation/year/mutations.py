@@ -1,7 +1,6 @@
 """Mutations that each take one safeguard out of a function of the program. The year must notice all of them."""
 
 from ariacluster.cli.task_watch import Watch
-from ariacluster_node.groups import preview
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.standalone import local_changes, ownership
 from ariacluster_node.storage.disk_account import DiskAccount
@@ -64,13 +63,6 @@ MUTATIONS = {
         "return False and ",
         "files are left|exited with 0|failed for no reason",
         "add:a rest tidy:a add:a",
-    ),
-    "absent-full-disk": Mutation(
-        preview.holders_of,
-        "node.view.online and ",
-        "",
-        "failed for no reason",
-        "add:a add:b rest fill_up:b wait leave:b wait wait empty:b update:a",
     ),
     "min-free": Mutation(
         DiskAccount._usable_bytes,

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from ariacluster_node.storage.interface import ORIGINALS
 from tests.integration.files.steps import (
     PATIENCE_S,
     SHARED_NODES,
@@ -74,7 +75,7 @@ async def enlarge(disk: Path) -> None:
 
 async def lacks_room(node: Node, task: Any) -> Any:
     def says_so(found: Any) -> bool:
-        return found["reason_code"] == "waiting.disk" or "must fit" in found["reason"]
+        return "of free disk space" in found["reason"] or "must fit" in found["reason"]
 
     return await task_when(node, task, says_so, "the task waits for room")
 
@@ -98,13 +99,16 @@ async def test_small_laptop_does_not_begin_a_folder_and_blocks_nothing(
         request = {
             "url": source.url,
             "name": source.name,
-            "defaults": {"deliver_to": nas.name, "copies": "all", "force": True},
+            "defaults": {"deliver_to": nas.name, "copies": "all"},
         }
         group = await completed(nas, (await ask(nas, "POST", "/groups", request))["task"])
         assert laptop.name in (await lacks_room(nas, group))["reason"]
         ran = await watch(nas, group)
         assert ran.code == 1 and "must fit" in ran.out + ran.err
         assert not source.on(laptop).exists()
+        source.files["new.txt"] = b"new"
+        await ask(nas, "POST", f"/groups/{group['id']}/sync", {})
+        await completed(nas, group)
         await completed(nas, await add(laptop, origin.url(f"/bytes/{12 * MB}/other.bin")))
         await enlarge(disk)
         await task_when(nas, group, lambda found: len(found["locations"]) == 2, "the laptop has the folder")
@@ -166,6 +170,29 @@ async def test_sync_needs_room_for_one_replaced_file_only(
         source.files = shards(4, 5 * MB + 1)
         await ask(laptop, "POST", f"/groups/{group['id']}/sync", {"replace": True})
         await completed(laptop, group)
+        assert files_in(source.on(laptop)) == source.files
+
+
+@pytest.mark.parametrize("is_copied", [pytest.param(False, marks=pytest.mark.slow), True])
+async def test_folder_that_fits_only_by_replacing_an_earlier_download_waits_for_that(
+    is_copied: bool,
+    cluster: Cluster,
+    source: Source,
+    tmp_path: Path,
+) -> None:
+    nas = cluster.nodes[0]
+    old = source.files = shards(4, 3 * MB)
+    async with watched_disk(tmp_path / "disk", 23) as disk, guest(cluster, disk) as laptop:
+        earlier = await completed(laptop, await source.add(laptop, node=laptop.name))
+        await ask(laptop, "DELETE", f"/tasks/{earlier['id']}")
+        source.files = shards(4, 3 * MB + 1)
+        group = await source.add(nas, node=nas.name if is_copied else laptop.name, deliver_to=laptop.name)
+        await lacks_room(nas, group)
+        await task_when(nas, group, lambda found: "--replace" in found["reason"], "the group advises to replace")
+        assert files_in(source.on(laptop)) == old
+        assert not (disk / ORIGINALS).exists()
+        await ask(nas, "POST", f"/groups/{group['id']}/sync", {"replace": True})
+        await completed(nas, group)
         assert files_in(source.on(laptop)) == source.files
 
 

@@ -1,13 +1,15 @@
 """A group inherits the unchanged files of an earlier one with the same source, once that is gone."""
 
+import os
 from collections import defaultdict
 
 import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.name_conflicts import Naming
+from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
-from ariacluster_node.storage.parts import as_removed
+from ariacluster_node.storage.parts import Forecast, as_removed
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import A, B, below, edit, faults, write
@@ -108,3 +110,47 @@ async def test_gone_group_is_forgotten_with_its_last_file(folders: LocalDownload
     await folders.files.forget_gone_groups()
     assert await folders.files.from_manifests(Manifests.gone_groups) == []
     assert await faults(folders, B) == {}
+
+
+def row(name: str, size: int, checksum: str = "") -> ManifestFile:
+    return ManifestFile(name=f"set/{name}", size=size, modified=0, checksum=checksum)
+
+
+@pytest.mark.parametrize(
+    ("head", "wanted", "expected"),
+    [
+        (HEIR, row("c", 3, "md5=1"), Forecast(inherited={1})),
+        (HEIR, row("c", 3, "md5=2"), Forecast(keeps_older=True)),
+        (HEIR, row("c", 3), Forecast(overlaps={1: 3})),
+        (HEIR, row("c", 9), Forecast(keeps_older=True)),
+        (REPLACING, row("c", 9), Forecast(overlaps={1: 3})),
+        (STRANGER, row("c", 9), Forecast()),
+        (REPLACING, row("a", 3), Forecast()),
+        (REPLACING, row("missing", 3), Forecast()),
+    ],
+)
+async def test_only_a_file_that_will_go_makes_room_for_a_new_one(
+    folders: LocalDownloadStorage, fates: Fates, head: Manifest, wanted: ManifestFile, expected: Forecast
+) -> None:
+    await folders.files.publish_part(OLD, {3: NewFile(row("c", 3, "md5=1"), b"old")})
+    edit(folders.root / "set/a", b"x")
+    fates[A] = Fate.GONE
+    assert await folders.files.forecast(head, {1: wanted}) == expected
+
+
+@pytest.mark.usefixtures("fates")
+@pytest.mark.parametrize("has_fetched_original", [False, True])
+async def test_file_is_replaced_after_its_edit_was_undone(
+    folders: LocalDownloadStorage, has_fetched_original: bool
+) -> None:
+    path = folders.root / "set/a"
+    edit(path, b"x")
+    assert (await folders.files.check_page(OLD, range(1, 3))).kept == [1]
+    if has_fetched_original:
+        await publish_as(folders, OLD, {1: FIRST[1]})
+    path.unlink()  # Editors write a new file.
+    path.write_bytes(b"one")
+    os.utime(path, (1, 1))
+    assert (await folders.files.check_page(OLD, range(1, 3))).kept == []
+    await publish_as(folders, OLD, SECOND, changed_at=1)
+    assert below(folders.root) == on_disk(SECOND)
