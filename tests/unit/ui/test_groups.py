@@ -13,7 +13,7 @@ from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult, Path
 from ariacluster.protocol.resources import GroupResource, TaskFileResource, TaskFilesResource, TaskResource
 from ariacluster_node.groups.preview import Tree
 from ariacluster_ui.pages.group_files import GroupFiles
-from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, result_text
+from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, replace_action, result_text
 from ariacluster_ui.presenters.link_check import check_text
 from ariacluster_ui.presenters.tasks import detail_row
 from tests.support.resources import task
@@ -116,3 +116,9 @@ async def test_rare_files_of_a_large_group_are_found_but_refreshed_less_often() 
     for number in range(1, 31):
         await files.refresh(task(1, name="set", status="downloading", completed_bytes=number))
     assert requests.call_count == 30
+
+
+def test_sync_offers_to_replace_an_earlier_download_although_nothing_has_changed() -> None:
+    assert replace_action(task(1), Changes()) == ""
+    waiting = task(1, reason_code="storage.no_room_beside_older")
+    assert replace_action(waiting, Changes()) == "Replace the earlier download"

@@ -32,7 +32,7 @@ from ariacluster_ui.dialog import (
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
-from ariacluster_ui.presenters.groups import change_rows, path_in_group, result_text
+from ariacluster_ui.presenters.groups import change_rows, path_in_group, replace_action, result_text
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
@@ -102,7 +102,7 @@ class TaskDialogs(TaskActions):
         finally:
             if not waiting.is_deleted:
                 waiting.delete()
-        changed = result.changes.changed.count
+        action = replace_action(task, result.changes)
         with self._layout.client.content:  # the user may have left the page
             if replace:
                 self._layout.toast(t("folder.replacing", name=task.name), tone="ok")
@@ -111,10 +111,10 @@ class TaskDialogs(TaskActions):
                     heading,
                     result_text(result),
                     fields=[{"name": "changes", "type": "changes", "rows": change_rows(result.changes)}],
-                    action=t("folder.replace", n=changed) if changed else "",
+                    action=action,
                     submit=lambda _: self.sync(task, replace=True),
                     cancel=t("folder.keep"),
-                    danger=bool(changed),
+                    danger=bool(action),
                 )
         await self.on_change()
 

@@ -110,6 +110,15 @@ def result_text(result: GroupResult, *, replace: bool = False) -> str:
     return t("folder.nothing_new", name=name)
 
 
+def replace_action(group: TaskResource, changes: Changes) -> str:
+    """Return the label of the button that replaces files after a sync; empty if there are none to replace."""
+    if changes.changed.count:
+        return t("folder.replace", n=changes.changed.count)
+    reasons = {group.reason_code, *(place.reason_code for place in group.locations)}
+    reasons |= {transfer.reason_code for transfer in group.transfers}
+    return t("folder.replace_older") if reasons & {"copy.kept_older", "storage.no_room_beside_older"} else ""
+
+
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
     """Return a row per kind of change, for `controls/group_changes.js`."""
     named = {"new": changes.new, "retried": changes.retried, "changed": changes.changed, "gone": changes.gone}
