@@ -18,7 +18,7 @@ from ariacluster.protocol.resources import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.retry import GOT_INDEX, GOT_LOGIN_PAGE, LOCAL_SERVER, WHOLE_PAGE, details_of, max_attempts
-from ariacluster_node.system.status_report import NodeView, Progress
+from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
 
@@ -176,7 +176,7 @@ def node_resource(
         used_slots=used,
         download_speed=report.download_speed if report and view.online else 0,
         upload_speed=report.upload_speed if report and view.online else 0,
-        disk_free=report.disk_free if report and report.disk_total else 0,
+        disk_free=report.disk_free if report and report.disk_free != UNKNOWN_FREE else 0,
         disk_total=report.disk_total if report else 0,
         cpu_usage=report.cpu if report else 0.0,
         memory_usage=report.memory if report else 0.0,

@@ -57,7 +57,8 @@ class NodeHealth(NamedTuple):
             full = free <= min_free // FULL_DIVISOR or (full and not recovered)
         problem = fault
         if full and not fault:
-            problem = message("health.disk", free=format_size(free or 0), size=format_size(min_free))
+            needed = min_free if (free or 0) < min_free else round(RECOVERY_FACTOR * min_free)
+            problem = message("health.disk", free=format_size(free or 0), size=format_size(needed))
         since = None if not fault else now if self.since is None else self.since
         persistent = since is not None and now - since >= EVACUATE_AFTER_S
         return NodeHealth(problem, low or full or persistent, full, low, since)

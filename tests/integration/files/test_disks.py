@@ -287,4 +287,6 @@ async def test_large_file_that_must_be_read_is_deleted_unless_it_was_edited(clus
     for task in (kept, deleted):
         await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
     await gone(node.downloads / "large/gone")
+    # FUSE shows a deleted file under a hidden name until it is closed.
+    await gone(*(node.downloads / "large").glob(".fuse_hidden*"))
     assert user_files(node.downloads / "large") == {"kept": edited}

@@ -54,7 +54,7 @@ class TestActions:
         assert {one.request or name for name, one in ACTIONS.items() if one.bulk} == set(TASK_BULK_ACTIONS)
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
         others = {"cancel_copies", "resume_seeding", "stop_seeding", "sync"}
-        repairs = {"keep", "trust", "log_in", "redownload", "add_folder", "exclude_failed"}
+        repairs = {"keep", "trust", "log_in", "redownload", "add_folder", "exclude_failed", "accept_skipped"}
         assert by_status == ACTIONS.keys() - others - repairs
 
     def test_seeding_adds_its_actions(self) -> None:

@@ -816,7 +816,7 @@ def test_write_goes_on_when_a_full_disk_has_room_again(
 
 def test_disk_error_at_startup_is_reported(disk: PowerDisk) -> None:
     disk.fail_with(BROKEN)
-    assert f"{disk.folder} cannot be opened: No space left" in damaged(disk)
+    assert f"{disk.folder} cannot be opened: Input/output error" in damaged(disk)
 
 
 def test_undeletable_file_is_harmless(disk: PowerDisk, small: None, monkeypatch: pytest.MonkeyPatch) -> None:
