@@ -34,8 +34,8 @@ from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.errors import GatewayError, Redirected
-from ariacluster_node.gateway.login_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway

@@ -10,7 +10,7 @@ from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task, TaskSpec
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
-from ariacluster_node.gateway.login_pages import Obstacle
+from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.storage.interface import Reserve, StagedFile
 
 

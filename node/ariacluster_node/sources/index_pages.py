@@ -18,8 +18,8 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.error_pages import find_obstacle
 from ariacluster_node.gateway.errors import GIVE_UP, GatewayError
-from ariacluster_node.gateway.login_pages import find_obstacle
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of

@@ -12,7 +12,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.gateway.login_pages import Obstacle
+from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, Withdraw
 from ariacluster_node.state.file_locations import differing_paths

@@ -136,13 +136,13 @@ async def test_group_in_a_folder_with_other_files_gets_one_run_for_each_file(sit
 async def test_command_never_gets_a_file_that_the_group_has_kept(site: Site) -> None:
     node = site.cluster.nodes[0]
     (site.served / "second").write_text("2")
-    (node.downloads / "kept").mkdir()
-    (node.downloads / "kept/file").write_text("mine")
+    (node.downloads / "own-file").mkdir()
+    (node.downloads / "own-file/file").write_text("mine")
     links = f"{site.url}/file\n{site.url}/second"
-    body = {"name": "kept", "text": links, "defaults": {"node": node.name, "deliver_to": node.name}}
+    body = {"name": "own-file", "text": links, "defaults": {"node": node.name, "deliver_to": node.name}}
     group = (await node.post("/groups", body))[1]["task"]["id"]
     await wait_for_runs(node, group)
-    assert await site.all_runs(node, group) == ["kept/second 1 2"]
+    assert await site.all_runs(node, group) == ["own-file/second 1 2"]
 
 
 async def test_history_has_status_and_end_of_output_but_not_the_command(site: Site) -> None:

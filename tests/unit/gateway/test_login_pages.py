@@ -2,7 +2,7 @@
 
 import pytest
 
-from ariacluster_node.gateway.login_pages import Obstacle, find_obstacle
+from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
 
 LOGIN, CONFIRMATION = Obstacle.LOGIN, Obstacle.CONFIRMATION
 
