@@ -28,7 +28,6 @@ PARSERS = (
     *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "cluster.peer_messages")),
     "ariacluster_node.system.peer_address_check",
     "ariacluster_node.aria2.document_file",
-    "ariacluster_node.gateway.error_pages",
     *(f"ariacluster_node.gateway.{name}" for name in ("error_pages", "proxies", "response_headers", "versions")),
 )
 """The modules whose functions can be called with any text, because they have no side effects."""
