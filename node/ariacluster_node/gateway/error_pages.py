@@ -58,7 +58,8 @@ _OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
 """Many web apps export HTML as .xls or .doc, and Office opens it."""
 
 _INDEX = re.compile(
-    rb"""<(?:title|h1)[^<>]{0,99}>\s*+(?:Index\ of|Directory\ listing\ (?:for|of))\ /  # nginx, Apache, Python, rclone
+    rb"""<(?:title|h1)[^<>]{0,99}>\s*+(?:Index\ of|Directory\ listing\ (?:for|of)|Listing\ directory)\ /  # most servers
+    | <title>Index\ of\ [^<>/]{1,260}+/(?:[^<>/]{1,260}+/){0,99}+</title>  # a path without its first slash
     | <title>[\w.:-]{1,260}\ -\ /[^<>]{0,4096}+</title></head><body><H1>  # IIS
     | href="\?C=N(?:;|&amp;)O=[AD]  # Apache with a header of its own
     | <style[^<>]{0,99}>\s*+\*\ \{\s*+padding:\ 0;[^<]{0,200}(?-i:optimizespeed);\s*+background-color:\ \#f

@@ -9,6 +9,7 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.file_types import extension_of
 from ariacluster.domain.listing import Entry
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.sources.entry_table import ROWS_PER_QUERY, TemporaryDatabase
@@ -109,10 +110,10 @@ class Folder:
         return self._tree.exists("path = ? AND variant = ?", _key(path), _key(variant))
 
     def has_folder(self, path: str) -> bool:
-        return not path or self._tree.exists("path = ? AND is_folder", _key(path))
+        return self._tree.has_folder(path)
 
     def has_file(self, path: str) -> bool:
-        return self._tree.exists("path = ? AND NOT is_folder AND child NOTNULL", _key(path))
+        return self._tree.has_file(path)
 
     def has_rival(self, child: Child) -> bool:
         """Return whether another file has the path of one of the `children`."""
@@ -162,9 +163,11 @@ class _Tree:
         await race(self._tickets.join(), *(self._work() for _ in range(workers)))
         # A loop is noticed only after many of its files were found, so no file is final before this.
         async for _, child in in_turns(self.rows("NOT is_folder")):
-            self.walk.add(
-                Entry(path=child.saved_as or child.name, url=child.url, size=child.size, version=child.version)
-            )
+            path = child.saved_as or child.name
+            if self._is_view_of_file(path):
+                self.walk.skip(path, "listing.viewer", may_hide_files=False)
+            else:
+                self.walk.add(Entry(path=path, url=child.url, size=child.size, version=child.version))
 
     def store(self, parent: int, child: Child, rank: int) -> None:
         data = marshal.dumps(tuple(child))
@@ -189,6 +192,21 @@ class _Tree:
 
     def exists(self, condition: str, *values: bytes) -> bool:
         return bool(self._run(f"SELECT 1 FROM found WHERE {condition}", *values).fetchone())
+
+    def has_folder(self, path: str) -> bool:
+        return not path or self.exists("path = ? AND is_folder", _key(path))
+
+    def has_file(self, path: str) -> bool:
+        return self.exists("path = ? AND NOT is_folder AND child NOTNULL", _key(path))
+
+    def _is_view_of_file(self, path: str) -> bool:
+        """Return whether a path is below a listed file, as `a.zip/view` is. One with an extension may be a file of its own."""
+        if extension_of(path):
+            return False
+        while not self.has_folder(path := path.rpartition("/")[0]):
+            if self.has_file(path):
+                return True
+        return False
 
     def rows(self, condition: str, *values: int, after: int = 0) -> Iterator[tuple[int, Child]]:
         """Yield children with their numbers, in the order of their arrival."""
@@ -238,6 +256,8 @@ class _Tree:
                 continue
             if problem := problem_of(clean_path(child.name)):
                 self.walk.skip(child.name, problem)
+            elif self._is_view_of_file(child.name):
+                self.walk.skip(child.name, "listing.viewer", may_hide_files=False)
             else:
                 is_below = child.name.startswith(folder.path_of(""))
                 self._enqueue(child.url, child.name, levels if is_below else [])

@@ -12,6 +12,9 @@ from ariacluster_node.sources.walk import Walk
 
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>\\^`{|}]|%(?![0-9A-Fa-f]{2})")
 
+_SESSION = re.compile(r";\w{0,9}sess(?:ion)?_?id=[^/;]*+", re.IGNORECASE)
+"""Java servers append the id of a session to a path. Any other semicolon may be part of a name."""
+
 
 def resolve_path(base: str, path: str) -> str:
     """Return the absolute path of a link on a page with the path `base` (RFC 3986, section 5.2)."""
@@ -32,9 +35,13 @@ def resolve_path(base: str, path: str) -> str:
     return "/" + "/".join(kept)
 
 
+def without_session(path: str) -> str:
+    return _SESSION.sub("", path)
+
+
 def names_in(path: str) -> list[str]:
     """Return the decoded names in the path of a link."""
-    return [decode(segment) for segment in path.split("/") if segment]
+    return [decode(segment) for segment in without_session(path).split("/") if segment]
 
 
 def decode(text: str) -> str:

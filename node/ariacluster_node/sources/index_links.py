@@ -14,7 +14,7 @@ from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary
 from ariacluster.domain.url_parser import Url, split
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.folder_tree import Child
-from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path
+from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path, without_session
 
 PAGING = re.compile(r"(?<=[?&])(?:(?:page|pg|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)", re.IGNORECASE)
 """A field of a query that selects a part of a listing."""
@@ -99,7 +99,7 @@ class Place(NamedTuple):
 def place_of(path: str, query: str, *, is_page: bool = False) -> Place:
     """Return the place of a link with an absolute path. `is_page`: the path is known to be that of an index page."""
     names = names_in(path)
-    has_slash = path.endswith("/")
+    has_slash = without_session(path).endswith("/")
     last = "" if has_slash or not names else names[-1]
     is_script = extension_of(last) in SCRIPTS
     fields = [field for field in _split(query) if not _NEUTRAL.fullmatch(field)]
@@ -227,8 +227,9 @@ class PageLinks:
         if not href or href.startswith("#") or not (server := self.server_of(href)):
             return None
         link = self._absolute(split(href))
-        is_this_page = link.path.rstrip("/") == self._page.path.rstrip("/")
-        is_index_script = link.path.endswith("/index.php") and not is_this_page
+        path = without_session(link.path)
+        is_this_page = path.rstrip("/") == without_session(self._page.path).rstrip("/")
+        is_index_script = path.endswith("/index.php") and not is_this_page
         may_be_script = is_index_script and bool(link.query or not self._is_generated)
         place = place_of(link.path, link.query, is_page=is_this_page or may_be_script)
         located = self._locate(place.names) if server == self._server else None
@@ -244,6 +245,9 @@ class PageLinks:
             return self._unknown(link, names, [], from_top, is_listing=True)
         if names[1:] and names[-1] == DEFAULT_NAME and not fields:
             return self._folder_at(link, names[:-1], True, [], from_top)
+        if place.is_folder is False and names[-2:-1] == [text] and _DOWNLOAD.fullmatch(names[-1]):
+            # The link `a.bin/download` with the text "a.bin" is better than any other one to that file.
+            return self._file_at(link, names[:-1], fields, from_top, size)._replace(rank=0)
         if place.is_folder is False and names:
             return self._file_at(link, names, fields, from_top, size)
         if place.is_folder is None and names and is_binary(names[-1]):
@@ -285,7 +289,7 @@ class PageLinks:
     def _unknown(self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_listing: bool) -> Found:
         """Return a link that selects something without a name in a folder."""
         public = "&".join(filter(_is_public, fields))
-        name = decode(link.path.rpartition("/")[2]) + (f"?{public}" if public else "")
+        name = decode(without_session(link.path).rpartition("/")[2]) + (f"?{public}" if public else "")
         child = Child(
             "/".join([*folder, name.replace("/", "%2F") or "?"]),
             link_to(self._origin, link.path, link.query),
@@ -311,7 +315,7 @@ def _command_in(link: Url, fields: list[str], text: str) -> str:
     fields = [field for field in fields if not _ARCHIVE.fullmatch(field)]
     words = [field.partition("=")[0] for field in fields]
     words += [value for value in map(_value_of, fields) if not (extension_of(value) or " " in value)]
-    script = link.path.rpartition("/")[2]
+    script = without_session(link.path).rpartition("/")[2]
     if (link.query and extension_of(script) in SCRIPTS) or (fields and not extension_of(script)):
         words.append(script)
     if fields and _COMMAND.fullmatch(text) and text not in decode(f"{link.path}?{link.query}"):

@@ -25,7 +25,7 @@ from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.sources.anchors import Anchor, anchors_in
 from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
-from ariacluster_node.sources.http_folders import decode, link_to, names_below, origin_of
+from ariacluster_node.sources.http_folders import decode, link_to, names_below, origin_of, without_session
 from ariacluster_node.sources.index_links import (
     PAGING,
     Command,
@@ -110,7 +110,12 @@ async def fetch_index(walk: Walk, url: str) -> Page:
             or error_pages.is_index(media_type, response.head)
         )
 
-    return await walk.pages.fetch(url, ACCEPT, wants=wants)
+    page = await walk.pages.fetch(url, ACCEPT, wants=wants)
+    if page.body or media_type_of(page.headers) != "application/json":
+        return page
+    # Other servers prefer JSON, too, but in a form of their own.
+    page.close()
+    return await walk.pages.fetch(url, {"Accept": "text/html, */*;q=0.1"}, wants=wants)
 
 
 def _is_empty(body: bytes) -> bool:
@@ -205,8 +210,7 @@ class _Site:
                 await self._read_further_pages(reading)
             if not await self._examine_children(reading):
                 break
-        is_marked = decode(split(folder.url).path).endswith(f"/{folder.path.rpartition('/')[2]}/")
-        if extension_of(folder.path) and not (reading.has_entries or is_marked or says_folder(folder.url)):
+        if extension_of(folder.path) and not (reading.has_entries or _is_surely_folder(reading)):
             raise ListingFailed("listing.viewer")
 
     async def _read_further_pages(self, reading: _Reading) -> None:
@@ -390,9 +394,12 @@ class _Site:
             child = child._replace(saved_as=_path_of_nameless(child, head))
             reading.has_entries = True
             reading.side_pages_left += 1
-        elif _is_page(head) and not error_pages.names_page(child.name) and folder.has_rival(child):
-            self._walk.skip(child.name, "listing.viewer", may_hide_files=not folder.has_link(child.name, ""))
-            return None
+        elif _is_page(head) and not error_pages.names_page(child.name):
+            is_beside_file = child.is_aside and folder.has_file(child.name.rpartition(".")[0])  # `a.iso.details`
+            if is_beside_file or folder.has_rival(child):
+                has_other_link = is_beside_file or folder.has_link(child.name, "")
+                self._walk.skip(child.name, "listing.viewer", may_hide_files=not has_other_link)
+                return None
         if child.variant or folder.has_variants:
             content = hash((child.saved_as or child.name, head.size, head.headers.get("ETag") or child.url))
             if content in reading.contents:
@@ -587,6 +594,13 @@ class _FurtherPages:
         return url
 
 
+def _is_surely_folder(reading: _Reading) -> bool:
+    """Return whether the link, or the web server's own page for that path, shows that it is a folder."""
+    folder = reading.folder
+    path, name = decode(without_session(split(folder.url).path)), folder.path.rpartition("/")[2]
+    return path.endswith(f"/{name}/") or (reading.is_generated and path.endswith(f"/{name}")) or says_folder(folder.url)
+
+
 def _is_static(page: Page) -> bool:
     """Return whether the page seems to be a file such as index.html."""
     return "Last-Modified" in page.headers
@@ -677,7 +691,8 @@ def _is_page(head: Page) -> bool:
 
 
 def _gains_slash(child: Child, head: Page) -> bool:
-    return head.is_redirected and split(head.url).path == f"{split(child.url).path}/"
+    asked, answered = without_session(split(child.url).path), without_session(split(head.url).path)
+    return head.is_redirected and answered == f"{asked}/"
 
 
 def _shown_link(href: str) -> str:

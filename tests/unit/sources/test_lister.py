@@ -248,6 +248,22 @@ LINKS: dict[str, tuple[dict[str, Response], list[str]]] = {
     "folder like a number": ({"": web_page("?p=7"), "?p=7": web_page("?p=7&dl=a.x"), "?p=7&dl=a.x": FILE}, ["7/a.x"]),
     "folder with a key": ({"": web_page("s/?k=1"), "s/?k=1": web_page("a.x")}, ["s/a.x"]),
     "empty folder": ({"": web_page("a.x", "?dir=b.com"), "?dir=b.com": web_page("?dir=", title="b")}, ["a.x"]),
+    "empty folder without a slash": (
+        {"": web_page("a.x", "e.d", title=INDEX), "e.d": web_page(title="Index of /d/e.d")}, ["a.x"],
+    ),
+    "empty folder in other words": (
+        {"": web_page("a.x", "e", title="listing directory /d/"), "e": web_page(title="listing directory /d/e")}, ["a.x"],
+    ),
+    "empty folder with a relative title": (
+        {"": web_page("a.x", "e.d"), "e.d": redirect("/d/e.d/"), "e.d/": web_page(title="Index of d/e.d/")}, ["a.x"],
+    ),
+    "session in the path": (
+        {"": web_page("a;b=c.x", "s/;jsessionid=n0"), "s/;jsessionid=n0": web_page("../;jsessionid=n0", "b.x;jsessionid=n0")},
+        ["a;b=c.x", "s/b.x"],
+    ),
+    "download below the name": ({"": web_page("a.x", extra='<a href="a.x/download">a.x</a>'), "a.x": BUSY}, ["a.x"]),
+    "file named download": ({"": web_page("s/download")}, ["s/download"]),
+    "file and folder of one name": ({"": web_page("s", "s/"), "s/": web_page("a")}, ["s.1", "s/a"]),
     "file index.php": ({"": web_page("index.php"), "index.php": FILE}, ["index.php"]),
     "script index.php": ({"": web_page("a.x", "index.php"), "index.php": web_page("a.x")}, ["a.x"]),
     "footer": ({"": web_page("a.x", extra='<footer><a href="/KEYS.asc">KEYS.asc</a></footer>')}, ["a.x"]),
@@ -275,6 +291,12 @@ async def test_each_link_is_followed_or_known_to_be_harmless(case: str) -> None:
         ({"": web_page("a.x", "?s=2&token=secret"), "?s=2&token=secret": LOGIN}, "", "unknown_link", True),
         ({"": web_page("a.x", "v.php?id=1"), "v.php": web_page("b.x")}, "", "unknown_link", True),
         ({"": web_page("a.x", "?path=b.txt"), "?path=b.txt": web_page("?path=")}, "b.txt", "viewer", True),
+        ({"": web_page("a.x", "a.x/*view*/"), "a.x/*view*/": FILE}, "a.x/*view*", "viewer", False),
+        ({"": web_page("a.x", "a.x/stats/all")}, "a.x/stats/all", "viewer", False),
+        (
+            {"": web_page("a.x", title=INDEX, extra='<a href="a.x.info">Details</a>'), "a.x.info": web_page("a.x")},
+            "a.x.info", "viewer", False,
+        ),
         ({"": web_page("a.x", "/browse/s/")}, "s", "elsewhere", True),
         ({"": web_page("a.x", "s/", extra=TERMS), "s/": web_page(extra=TERMS)}, "", "link_else", False),
         ({"": web_page("a.x", title=INDEX, extra='<a href="old.x">old.x@</a>')}, "old.x", "dead_link", False),
@@ -298,6 +320,13 @@ async def test_command_is_named_but_not_requested(link: str) -> None:
     asked: set[str] = set()
     paths, skipped = await partly_listed(script, "index")
     assert (paths, asked, skipped.is_blocking) == (["a.x"], {"/d/", "/d/a.x"}, False)
+
+
+async def test_server_with_unknown_json_is_asked_for_html() -> None:
+    json = Response(200, {"Content-Type": "application/json"}, b'{"files":[]}')
+    html = folder_site({"": web_page("s/"), "s/": web_page("a.x")})
+    found = await listed(lambda request: json if "json" in request.headers.get("accept", "") else html(request))
+    assert list(found) == ["s/a.x"]
 
 
 async def test_link_to_another_node_of_a_script_is_not_followed() -> None:
