@@ -276,7 +276,7 @@ class Wiring:
             self.local_node,
             adapters.data_folder,
             clock,
-            lambda known, own: merge_listings(self.listings, known, own),
+            lambda *versions: merge_listings(self.listings, *versions),
         )
         self.cluster_merge = ClusterMerge(
             self.local_node,

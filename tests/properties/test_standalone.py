@@ -99,14 +99,22 @@ def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
     after = rows(cluster)
     hand_over(table.changes, cluster, "twice")
     assert rows(cluster) == after
-    assert after.keys() == (before.keys() | table.state.tasks.keys()) - removed - table.state.removed_ids.keys()
+    expected = (before.keys() | table.state.tasks.keys()) - removed - table.state.removed_ids.keys()
+    # A removal spares other keepers, and groups that the cluster runs; `unit/standalone` has these rules.
+    may_stay = {task for task, row in before.items() if row.listing or len(row.copies) > 1} & table.changes.keys()
+    assert expected <= after.keys() <= expected | may_stay
     for task_id, row in after.items():
         change, known = table.changes.get(task_id), before.get(task_id)
+        if change and change.task is None:
+            continue
+        if change and task_id in shared_tasks(table.changes) and known and task_hash(known) == task_hash(change.base):
+            continue
         if change is None or change.task is None or known is None or task_hash(known) == task_hash(change.base):
             assert task_hash(row) == task_hash(change.task if change else known)
             continue
         assert row.attempt >= known.attempt
         if known.result is not None and known.result != change.base.result and not change.has_run_control:
             assert row.result == known.result
-        if change.has_run_control and change.task.state is TaskState.PAUSED:
+        has_other_keepers = known.listing and any(copy.folder != ME.folder for copy in known.copies)
+        if change.has_run_control and change.task.state is TaskState.PAUSED and not has_other_keepers:
             assert row.state not in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)

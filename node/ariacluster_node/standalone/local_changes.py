@@ -15,6 +15,7 @@ from ariacluster.credential_detection import has_same_route, with_links
 from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import (
+    FINAL,
     NO_DATA,
     Copy,
     CopyJob,
@@ -295,7 +296,12 @@ class LocalTable:
         if not (isinstance(command, Submit) and command.reject_duplicate):
             return command
         others = list(islice(self.state.duplicates_of(command.spec, newest_first=True), MAX_SOURCES))
-        return replace(command, reject_duplicate=False) if others and not any(map(self._has, others)) else command
+        if not others or any(map(self._has, others)):
+            return command
+        spec = command.spec
+        if command.resolve_delivery and spec.deliver_to is None and self.state.settings.deliver_to:
+            spec = replace(spec, deliver_to=self._me.id)  # The usual target would get the file a second time.
+        return replace(command, spec=spec, reject_duplicate=False)
 
     def _has(self, task: Task) -> bool:
         """Return whether this node has the files of a single download, or is going to download them."""
@@ -343,13 +349,14 @@ def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
         state.next_seq += 1
 
 
-def diverged_groups(change: LocalChange, cluster: ClusterState) -> tuple[GroupSpec, GroupSpec] | None:
-    """Return the cluster's and the local version of a group if both sides have synced it, and they have yet to be merged."""
+def diverged_groups(change: LocalChange, cluster: ClusterState) -> tuple[GroupSpec, GroupSpec, GroupSpec] | None:
+    """Return the common, the cluster's and the local version of a group that both sides have synced, until it is merged."""
     own, known = change.task, cluster.tasks.get(change.base.id)
     if own is None or known is None or known.handed_over == task_hash(own):
         return None
-    if own.spec.group and known.spec.group and change.base.spec.group not in (own.spec.group, known.spec.group):
-        return known.spec.group, own.spec.group
+    common = change.base.spec.group
+    if common and own.spec.group and known.spec.group and common not in (own.spec.group, known.spec.group):
+        return common, known.spec.group, own.spec.group
     return None
 
 
@@ -369,6 +376,8 @@ def hand_over_commands(
             if known.handed_over != (deletion := short_hash((task_hash(base), me))):
                 left = replace(_without_copy(known, cluster, me), handed_over=deletion)
                 yield ImportTask(left, replaces=task_hash(known))
+        elif own is None and known is not None and not change.with_data and _is_needed(base, known, cluster, me):
+            continue  # Tidying the list here must not leave another folder with half of an update.
         elif own is None and known is not None:
             yield Remove(base.id, change.with_data)
         elif own is None:
@@ -390,6 +399,13 @@ def _is_shared(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
     """Return whether `me` had a copy of the task, and other folders keep it, too."""
     folder = _folder_of(cluster, me)
     return bool(base.copy_in(folder) and other_keepers(known, folder, folders_of(cluster.members)))
+
+
+def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
+    """Return whether the cluster works on a group for other keepers, or for a request that `me` has not seen."""
+    if known.listing is None or known.state in FINAL:
+        return False
+    return base.state in FINAL or _is_shared(base, known, cluster, me)
 
 
 def _stops_only_here(own: Task, known: Task, cluster: ClusterState, me: str) -> bool:

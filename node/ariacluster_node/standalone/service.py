@@ -52,7 +52,7 @@ MAX_ROW_BYTES = 30 * 1024
 
 
 class Standalone:
-    """The `Fallback` of a replica. `merge_listings` makes one group of the cluster's version and the local one."""
+    """The `Fallback` of a replica. `merge_listings` makes one group of its `diverged_groups`."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Standalone:
         local_node: LocalNode,
         data_folder: DataFolder,
         clock: Clock,
-        merge_listings: Callable[[GroupSpec, GroupSpec], Awaitable[GroupSpec]],
+        merge_listings: Callable[[GroupSpec, GroupSpec, GroupSpec], Awaitable[GroupSpec]],
     ) -> None:
         self._merge_listings = merge_listings
         self._clock = clock
@@ -276,14 +276,14 @@ class Standalone:
     async def _merge_groups(self, batch: dict[str, LocalChange]) -> dict[str, GroupSpec]:
         """Return the merged listings of the groups that both sides have synced. Raises `Conflict` after a further sync."""
 
-        def find_diverged() -> dict[str, tuple[GroupSpec, GroupSpec]]:
+        def find_diverged() -> dict[str, tuple[GroupSpec, GroupSpec, GroupSpec]]:
             found = ((task_id, diverged_groups(change, self._replica.committed)) for task_id, change in batch.items())
             return {task_id: groups for task_id, groups in found if groups}
 
         diverged, merged = find_diverged(), {}
-        for task_id, (known, own) in diverged.items():
+        for task_id, versions in diverged.items():
             try:
-                merged[task_id] = await self._merge_listings(known, own)
+                merged[task_id] = await self._merge_listings(*versions)
             except AriaClusterError as error:  # A lost page must not keep this node out of the cluster.
                 log.warning("listings not merged, keeping the newer one", task=task_id, reason=error.detail)
         if find_diverged() != diverged:

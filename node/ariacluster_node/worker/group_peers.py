@@ -55,10 +55,13 @@ class GroupPeers:
         """Get those of the `lacking` files of a page that are in the cluster already, and remove them from it."""
 
         def same_entries(theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
-            common = (number for number in theirs if number in lacking)
-            return {
-                number: Offer(number, theirs[number]) for number in common if theirs[number].is_for(lacking[number])
-            }
+            # A node that has synced the group without a leader may have the files under other numbers.
+            by_path = {entry.path: number for number, entry in lacking.items()}
+            offers = {}
+            for their_number, file in theirs.items():
+                if (number := by_path.get(file.entry_path)) and file.is_for(lacking[number]):
+                    offers[number] = Offer(their_number, file)
+            return offers
 
         wanted = {number: row_for(self._group, entry, NO_FILE) for number, entry in lacking.items() if entry.checksum}
         for number in await self.transfer.inherit(wanted):

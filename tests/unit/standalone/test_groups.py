@@ -312,3 +312,14 @@ def test_always_on_keeper_finishes_a_group_that_a_sleeping_laptop_was_running(ru
     alone = Alone(cluster)
     alone.lose(machine="server")
     assert alone.runs == runs
+
+
+@pytest.mark.parametrize("is_updating", [False, True])
+def test_tidied_list_ends_no_update_that_runs_at_home(is_updating: bool) -> None:
+    cluster = kept_by_a_and_b()
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t"))
+    if is_updating:
+        cluster.apply(sync(cluster.task))
+    cluster.apply(*hand_over_commands(alone.changes, cluster.state, "a"))
+    assert ("t" in cluster.state.tasks) == is_updating

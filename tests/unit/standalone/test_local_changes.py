@@ -106,6 +106,13 @@ def test_link_of_another_node_is_no_duplicate() -> None:
     assert refusal is not None and refusal.code == "duplicate"
 
 
+def test_link_that_the_usual_target_gets_anyway_stays_on_the_node() -> None:
+    _, table = apart(*TAKEN_OVER)
+    table.state.settings = replace(table.state.settings, deliver_to="nas")
+    table.apply(proposal(c.Submit("b" * 16, SPEC, reject_duplicate=True, resolve_delivery=True)), NEEDS_CLUSTER)
+    assert table.state.tasks["b" * 16].spec.deliver_to == "laptop"
+
+
 def test_resume_ends_a_pause_of_the_cluster_but_progress_does_not() -> None:
     assert combined(here=[c.Pause(T), c.Resume(T)], there=[c.Pause(T)])[0].state is TaskState.PENDING
     assert combined(here=[c.Start(T, 1, 99)], there=[c.Pause(T)])[0].state is TaskState.PAUSED
