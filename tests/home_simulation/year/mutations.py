@@ -17,8 +17,8 @@ MUTATIONS = {
     ),
     "take-over": Mutation(
         ownership.must_take_over,
-        "return all(",
-        "return False and all(",
+        "if not all(node in reach.lost_since for node in holders):",
+        "if True:",
         "doesn't finish its own folder",
         "add:a add:b leave:b stay",
     ),
@@ -31,8 +31,8 @@ MUTATIONS = {
     ),
     "nas-goes-on": Mutation(
         ownership.must_take_over,
-        "return all(",
-        "return False and all(",
+        "if not all(node in reach.lost_since for node in holders):",
+        "if True:",
         "the NAS doesn't fetch its file",
         "add_files:a close_lids:b stay",
     ),
