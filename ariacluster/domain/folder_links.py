@@ -12,7 +12,7 @@ _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | r
 _SORTING = re.compile(r"(?:(?:C|O|sort|order|layout)=\w++[;&]?)*+")
 """The query of an index page of Apache or Caddy, as it is copied from a browser."""
 
-SHARE = re.compile(r"(.*?)(?:/index\.php)?/s/([\w-]+)/?")
+SHARE = re.compile(r"\A(.{0,500}?)(?:/index\.php)?/s/([\w-]+)/?")
 """The path of a Nextcloud share: that of the installation, and a token."""
 
 

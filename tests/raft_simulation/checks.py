@@ -117,9 +117,11 @@ class Checks:
         )
         synced = process.wal.synced
         promised = self._promised.get(name)
-        if promised is None or synced != promised.synced or now[:2] != seen[:2]:
+        if promised is None or synced != promised.synced or now[:2] != (promised.term, promised.vote):
             self._check_term(process, now, promised)
-            self._promised[name] = _Promised(now.term, now.vote, synced, self._term_of(process, synced))
+            # A node tells nobody of a term or vote that its full disk has not taken.
+            told = now if process.wal.is_vote_saved or promised is None else promised
+            self._promised[name] = _Promised(told.term, told.vote, synced, self._term_of(process, synced))
         if now.state == _RAFT_STATE.LEADER:
             self._check_matches(process, now.term)
         if now == seen:

@@ -76,15 +76,13 @@ class _SyncObj(RaftBase):
         sticky = self._isLeader() or now() - self._leader_contact < self._timing.election_s[0]
         if (sticky and not request.transfer) or request.term < self.__raftCurrentTerm:
             # §4.2.3: a node that has a current leader neither votes nor adopts the term.
-            self._links.send(node.id, RequestVoteReply(self.__raftCurrentTerm, False, request.pre))
+            self._reply(node.id, RequestVoteReply(self.__raftCurrentTerm, False, request.pre))
             return
         _, last, last_term = self.__raftLog[-1]
         is_up_to_date = (request.last_term, request.last) >= (last_term, last)  # §5.4.1
         if request.pre:
             granted = is_up_to_date and request.term > self.__raftCurrentTerm
-            self._links.send(
-                node.id, RequestVoteReply(request.term if granted else self.__raftCurrentTerm, granted, True)
-            )
+            self._reply(node.id, RequestVoteReply(request.term if granted else self.__raftCurrentTerm, granted, True))
             return
         if request.term > self.__raftCurrentTerm:
             self._learn_term(request.term)
@@ -94,7 +92,7 @@ class _SyncObj(RaftBase):
                 self.__setCurrentTerm(self.__raftCurrentTerm, node.id)
             granted = self.__raftLog.is_vote_saved  # It is, unless the disk is full.
             self.__raftElectionDeadline = now() + self.__generateRaftTimeout()
-        self._links.send(node.id, RequestVoteReply(self.__raftCurrentTerm, granted))
+        self._reply(node.id, RequestVoteReply(self.__raftCurrentTerm, granted))
 
     def _on_request_vote_reply(self, node: Node, vote: RequestVoteReply) -> None:
         if not vote.granted:

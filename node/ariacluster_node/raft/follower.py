@@ -48,7 +48,7 @@ class _SyncObj(LeaderRole):
         """Handle AppendEntries (figure 2). Truncate only on conflict; acknowledge and commit only what the leader has sent."""
         self._check_entries(request)
         if not self._follow(node, request.term):
-            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
+            self._reply(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
             return
         entries = request.entries
         if reason := self._find_mismatch(entries):
@@ -58,7 +58,7 @@ class _SyncObj(LeaderRole):
             self._first_commit = request.commit
         match_hint = self._match_hint(request.prev, request.prev_term)
         if match_hint is not None:
-            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, match_hint, request.sent))
+            self._reply(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, match_hint, request.sent))
             return
         self._store_entries(entries)
         agreed = request.prev + len(entries)
@@ -145,11 +145,11 @@ class _SyncObj(LeaderRole):
             if answer.term != self.__raftCurrentTerm:
                 del self._held[peer]  # a newer leader may have replaced these entries
             elif answer.index <= synced:
-                self._links.send(peer, answer)
+                self._reply(peer, answer)
                 del self._held[peer]
             elif is_late and self._last_heartbeat != answer.sent:
                 self._last_heartbeat = answer.sent
-                self._links.send(peer, AppendEntriesReply(answer.term, True, synced, answer.sent))
+                self._reply(peer, AppendEntriesReply(answer.term, True, synced, answer.sent))
         self._links.flush()
 
     def _on_install_snapshot(self, node: Node, request: InstallSnapshot) -> None:
@@ -157,7 +157,7 @@ class _SyncObj(LeaderRole):
         if request.index_term > request.term or not request.index:
             raise Inconsistent(f"a leader of term {request.term} has no snapshot of term {request.index_term}")
         if not self._follow(node, request.term):
-            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
+            self._reply(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
             return
         first, last = self.__raftLog[0][1], self.__raftLog[-1][1]
         known = first <= request.index <= last and self.__raftLog[request.index - first][2] == request.index_term
@@ -183,7 +183,7 @@ class _SyncObj(LeaderRole):
             self._acknowledge(node, meta.index, request.sent)
         else:
             offset = held if held < request.size else 0
-            self._links.send(node.id, InstallSnapshotReply(self.__raftCurrentTerm, request.index, offset, request.sent))
+            self._reply(node.id, InstallSnapshotReply(self.__raftCurrentTerm, request.index, offset, request.sent))
 
     def _install(self, meta: SnapshotMeta) -> None:
         """Replace log and state with the leader's snapshot, which is complete and on disk."""

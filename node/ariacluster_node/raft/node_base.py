@@ -21,6 +21,7 @@ from ariacluster_node.raft.progress import Progress
 from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store.wal import Wal
 from ariacluster_node.raft.timing import Timing
+from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.voter_configuration import Configurations, Voters
 
 MAX_QUEUED = 10_000
@@ -212,6 +213,11 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         pending, self._pending_requests = self._pending_requests, {}
         for token in pending.values():
             self._host.settle(token, Outcome.NOT_TAKEN, None)
+
+    def _reply(self, peer: str, reply: Message) -> None:
+        """Send a reply that names the current term, unless a full disk has kept that term from being stored (§5.2)."""
+        if self.__raftLog.is_vote_saved:
+            self._links.send(peer, reply)
 
     def _send_message(self, node: Node, message: dict[str, Any]) -> None:
         """Send a message of the library to another node."""

@@ -136,8 +136,8 @@ class Node:
         class WatchedDisk(Disk):
             """Created in the Raft thread, so it also gives access to that thread's loop."""
 
-            def __init__(self, folder: Path) -> None:
-                super().__init__(folder)
+            def __init__(self, folder: Path, make_room: Callable[[], bool]) -> None:
+                super().__init__(folder, make_room)
                 node._found_thread(asyncio.get_running_loop())
 
             def create(self, name: str) -> File:

@@ -287,7 +287,7 @@ def test_vote_is_granted_only_when_it_is_on_disk(b: Stage) -> None:
     b.pass_time(0.6)
     b.disk.fail_with(FULL)
     for _ in range(2):
-        assert ("a", RequestVoteReply(1, False)) in b.deliver("a", RequestVote(1, 2, 0, False))
+        assert b.deliver("a", RequestVote(1, 2, 0, False)) == [], "it must not name a term that it may forget"
     assert not [message for message in b.pass_time(2) if isinstance(message, RequestVote)]
     b.disk.fail_with(None)
     b.pass_time(1.1)
