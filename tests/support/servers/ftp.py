@@ -116,7 +116,15 @@ class Scripted:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
-        passive = await asyncio.start_server(lambda _, data: accepted.put_nowait(data), "127.0.0.1", 0)
+        has_ended = False
+
+        def accept_data(_: asyncio.StreamReader, data: asyncio.StreamWriter) -> None:
+            if has_ended:  # asyncio reports a connection a few steps after it has accepted it.
+                data.close()
+            else:
+                accepted.put_nowait(data)
+
+        passive = await asyncio.start_server(accept_data, "127.0.0.1", 0)
         high, low = divmod(passive.sockets[0].getsockname()[1], 256)
         verb, offset = "", 0
         with contextlib.closing(passive), contextlib.closing(writer), contextlib.suppress(OSError):
@@ -140,6 +148,7 @@ class Scripted:
                     verb, _, argument = line.decode().strip().partition(" ")
                     offset = int(argument) if verb == "REST" else offset
             finally:
+                has_ended = True
                 self._clients.discard(writer)
                 while not accepted.empty():
                     accepted.get_nowait().close()

@@ -152,14 +152,19 @@ async def listening(
             await writer.wait_closed()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connections[asyncio.create_task(run(reader, writer))] = writer
+        if has_ended:  # asyncio reports a connection a few steps after it has accepted it.
+            writer.transport.abort()
+        else:
+            connections[asyncio.create_task(run(reader, writer))] = writer
 
+    has_ended = False
     listener = socket.create_server((host, 0))
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
     server = await asyncio.start_server(accept, sock=listener, ssl=tls)
     try:
         yield f"{host}:{listener.getsockname()[1]}"
     finally:
+        has_ended = True
         server.close()
         for task, writer in connections.items():
             with suppress(AttributeError):  # Python 3.11 raises it if `close` has already sent the rest
