@@ -52,10 +52,10 @@ def nodes_named(deliver_to: str, nodes: Iterable[NodeResource]) -> set[str]:
     key, is_tag, value = deliver_to.partition("=")
     if is_tag:
         return {node.name for node in nodes if node.tags.get(key) == value}
-    return {node.name for node in nodes if deliver_to in ("all", node.id, node.name)}
+    return {node.name for node in nodes if deliver_to in ("all", node.id, node.name, *node.aliases)}
 
 
-def has_arrived(task: TaskResource, nodes: Collection[str]) -> bool:
+def _has_reached(task: TaskResource, nodes: Collection[str]) -> bool:
     """Return whether the files of a completed task have reached one of the nodes with these names."""
     # A program may take the files away as soon as they are there, which shows as damage.
     holders = {place.node.name for place in (*task.locations, *task.damaged) if not place.surplus}
@@ -133,7 +133,7 @@ class Watch:
         if task.result and not task.result.file_count:  # a dry run
             return set()
         wanted = nodes_named(self._targets[task.id], self._nodes)
-        return set() if has_arrived(task, wanted) else wanted
+        return set() if _has_reached(task, wanted) else wanted
 
     async def refresh(self) -> tuple[list[TaskResource], list[TaskResource]]:
         """Request the tasks once; return those that changed and those that were removed."""

@@ -514,6 +514,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     only_copies: OnlyCopiesResource | None = None
     node_timeout: float = 0.0
     forget_after: float = 0.0
+    aliases: list[str] = []
+    """Its former names and ids, which still mean this node in `deliver_to` and `node`."""
 
     @property
     def shown_status(self) -> str:

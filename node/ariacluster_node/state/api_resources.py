@@ -198,6 +198,7 @@ def node_resource(
         https_url=member.https_url if _HTTPS_URL.fullmatch(member.https_url) else "",
         download_folder=member.download_folder,
         machine=member.machine,
+        aliases=list(member.aliases),
         offline_reason=offline_reason(view),
     )
 

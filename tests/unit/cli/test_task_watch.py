@@ -15,7 +15,7 @@ from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
 from ariacluster.domain.task import Result
 from ariacluster.protocol.resources import NamedId, TaskResource, TransferResource
-from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Remove, Start
+from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Register, Remove, Start
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import until
 from tests.support.resources import completed, failed, running, task
@@ -170,6 +170,15 @@ async def test_watch_fails_if_the_task_completes_on_another_node_than_the_user_h
         watch = Watch(client, site.tasks(), targets={task_id: target})
         await watched(watch, client)
         assert (watch.missed_nodes(watch.tasks[task_id]), watch.failed) == (missed, bool(missed))
+
+
+async def test_watch_knows_a_target_by_its_former_name(site: ServedSite, client: NodeClient) -> None:
+    [task_id] = await site.put("completed")
+    beta = await site.add("beta")
+    await site.commit(Register(replace(beta.me, name="nas")))
+    watch = Watch(client, site.tasks(), targets={task_id: "beta"})
+    await watched(watch, client)
+    assert watch.missed_nodes(watch.tasks[task_id]) == {"nas"}
 
 
 async def test_watch_waits_for_a_target_that_gets_the_files_later(site: ServedSite, client: NodeClient) -> None:
