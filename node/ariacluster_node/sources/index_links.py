@@ -49,8 +49,8 @@ _COMMAND = re.compile(
 _PLAIN = re.compile(r"(?!index\.)(\w(?:[\w.+~-]|%[0-9A-Fa-f]{2})*+)(/?)", re.ASCII)
 """Fast path: most links are only the name of a child."""
 
-_WORSE = 100_000
-"""More than the length of any link."""
+_RANK_PENALTY = 100_000
+"""Added to the rank of a link that is of a worse kind. It outweighs the rest of the rank, which counts a link's length."""
 
 
 class Found(NamedTuple):
@@ -223,7 +223,7 @@ class PageLinks:
     def target_of(self, href: str, text: str, size: int | None) -> Target:
         if self._plain_start and (plain := _PLAIN.fullmatch(href)):
             child = Child(decode(plain[1]), self._plain_start + href, bool(plain[2]), size)
-            return Found(child, _WORSE + (size is None), from_top=False)
+            return Found(child, _RANK_PENALTY + (size is None), from_top=False)
         if not href or href.startswith("#") or not (server := self.server_of(href)):
             return None
         link = self._absolute(split(href))
@@ -265,7 +265,7 @@ class PageLinks:
             child = child._replace(is_unsure=True, is_nameless=True)
         # Prefer the link that downloads a file to one that shows it, and otherwise the plainest one.
         downloads_file = any(_DOWNLOAD.fullmatch(field) for field in _split(link.query))
-        return Found(child, 2 * len(link.query) + (size is None) + (0 if downloads_file else _WORSE), from_top)
+        return Found(child, 2 * len(link.query) + (size is None) + (0 if downloads_file else _RANK_PENALTY), from_top)
 
     def _folder_at(
         self, link: Url, names: list[str], is_folder: bool | None, fields: list[str], from_top: bool
@@ -281,7 +281,7 @@ class PageLinks:
             url = link_to(self._origin, link.path, PAGING.sub("", f"?{link.query}")[1:].rstrip("&"))
             child = Child("/".join(names), url, bool(is_folder), is_unsure=is_folder is None)
             is_archive = any(map(_ARCHIVE.fullmatch, fields))
-            return Found(child, 2 * len(link.query) + _WORSE * (1 + is_archive), from_top)
+            return Found(child, 2 * len(link.query) + _RANK_PENALTY * (1 + is_archive), from_top)
         if not is_above and PAGING.search(f"?{link.query}"):
             return FurtherPage(link_to(self._origin, link.path, link.query))
         return Navigation()

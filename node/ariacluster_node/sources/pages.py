@@ -32,7 +32,10 @@ MAX_WAIT_S = 300
 """The longest wait that a server may ask for. Hugging Face resets its limits after this time."""
 
 MIN_GAP_S, MAX_GAP_S = 0.05, 1.5
-"""The time between two requests to a server that has been busy. It doubles with each refusal."""
+"""The time between two requests to a server that has been busy. It doubles while the server refuses requests."""
+
+LIMIT_WINDOW_S = 1.0
+"""Servers count the requests of at least this time, so they go on refusing for that long after a listing has slowed down."""
 
 GAP_AFTER_SUCCESS = 0.9
 """Each answer shortens that time by this factor, so about one request in seven tests the limit."""
@@ -104,7 +107,7 @@ class _Pace:
     def slow_down(self, started_at: float, wait_s: float) -> None:
         now = asyncio.get_running_loop().time()
         self._not_before = max(self._not_before, now + wait_s)
-        if started_at >= self._slowed_at:  # Requests that were under way together count as one refusal.
+        if started_at >= self._slowed_at + LIMIT_WINDOW_S:
             self._gap_s = min(max(2 * self._gap_s, MIN_GAP_S), MAX_GAP_S)
             self._slowed_at = now
 

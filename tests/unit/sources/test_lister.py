@@ -527,6 +527,14 @@ async def test_busy_server_is_asked_again() -> None:
     assert list(await listed(lambda _: next(responses), "s3")) == ["a"]
 
 
+async def test_refusals_within_one_window_slow_a_listing_down_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "MAX_GAP_S", 60.0)
+    pace = pages._Pace()
+    for _ in range(3):
+        pace.slow_down(await pace.wait(), wait_s=0)
+    assert pace._gap_s == pages.MIN_GAP_S
+
+
 async def test_only_selected_files_are_asked_for_their_size() -> None:
     pages = {"/d/": index("a", "b", "gone"), "/d/a": Response(body=b"12")}
     asked = []
