@@ -21,7 +21,7 @@ FULL_DIVISOR = 4
 write its log."""
 
 RECOVERY_FACTOR = 1.25
-"""The disk recovers when this multiple of the reserved space is free. Without hysteresis, each file that is moved away
+"""The disk is no longer low when this multiple of the reserved space is free. Without hysteresis, each file that is moved away
 would make room for the next one."""
 
 EVACUATE_AFTER_S = 5.0
@@ -52,13 +52,11 @@ class NodeHealth(NamedTuple):
         `free`: free disk space in bytes, None if unknown; `min_free` bytes are reserved."""
         low, full = self.low, self.full
         if free is not None:
-            recovered = free >= RECOVERY_FACTOR * min_free
-            low = free < min_free or (low and not recovered)
-            full = free <= min_free // FULL_DIVISOR or (full and not recovered)
+            low = free < (RECOVERY_FACTOR * min_free if low else min_free)
+            full = free <= min_free // FULL_DIVISOR or (full and free < min_free)
         problem = fault
         if full and not fault:
-            needed = min_free if (free or 0) < min_free else round(RECOVERY_FACTOR * min_free)
-            problem = message("health.disk", free=format_size(free or 0), size=format_size(needed))
+            problem = message("health.disk", free=format_size(free or 0), size=format_size(min_free))
         since = None if not fault else now if self.since is None else self.since
         persistent = since is not None and now - since >= EVACUATE_AFTER_S
         return NodeHealth(problem, low or full or persistent, full, low, since)
