@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import Task
@@ -16,6 +17,19 @@ FILE_OVERHEAD_BYTES = 5_000
 
 ReadPage = Callable[[StoredListing, int], Awaitable[dict[int, Entry]]]
 """See `Listings.page`."""
+
+
+@dataclass(kw_only=True)
+class _Needs:
+    """The files of a group that a folder lacks. Sizes are in bytes."""
+
+    size: int
+    new_files: int
+    """The number of those that replace no other file."""
+    all_overlaps: int = 0
+    largest_overlap: int = 0
+    keeps_older: bool = False
+    """An older version keeps the name of a file, so replacing it would need less space."""
 
 
 class GroupSpace:
@@ -40,47 +54,59 @@ class GroupSpace:
         self._overlap_returned = asyncio.Event()
 
     async def reserve(self, read_page: ReadPage) -> None:
-        group, listing = self._group, self._group.listing
-        assert listing is not None
-        incoming = await self._files.incoming_folder(group.id, group.spec.path)
-        staging = self._files.staging_of(group.id)
+        """Reserve what the lacking files need at least, and as much as there is for replacing them all at once."""
+        await self._choose_folders()
+        needs = await self._count_needs(read_page)
+        least = needs.size - needs.all_overlaps + needs.largest_overlap + needs.new_files * FILE_OVERHEAD_BYTES
+        try:
+            await self.reservation.grow_to(least)
+        except NoRoom as refusal:
+            if needs.keeps_older:
+                refusal.advise_replacing(self._group.id)
+            raise
+        self._overlap_room = needs.largest_overlap
+        if needs.all_overlaps > needs.largest_overlap:
+            self._overlap_room += await self.reservation.add_up_to(needs.all_overlaps - needs.largest_overlap)
+        self.is_tight = self._overlap_room < needs.all_overlaps
+
+    async def _choose_folders(self) -> None:
+        incoming = await self._files.incoming_folder(self._group.id, self._group.spec.path)
+        staging = self._files.staging_of(self._group.id)
         if incoming.is_relative_to(staging.parent):
             self.reservation.folders = [incoming, staging]
         else:
             self.reservation.folders = [incoming]
             self.staging = self.staging or Reservation(self._files.account, [staging])
+
+    async def _count_needs(self, read_page: ReadPage) -> _Needs:
+        group, listing = self._group, self._group.listing
+        assert listing is not None
         # Only a result has the sizes that the listing lacks.
-        size = group.result.total_bytes if group.result else listing.total_bytes
-        count, all_overlaps, largest_overlap = listing.file_count, 0, 0
-        keeps_older = False
+        needs = _Needs(
+            size=group.result.total_bytes if group.result else listing.total_bytes, new_files=listing.file_count
+        )
         if await self._files.exists(group.spec.path):
             for index in range(len(listing.pages)):
-                entries = await read_page(listing, index)
-                # This comes first because it frees space: files that have waited aside replace the older ones.
-                findings = await self._files.check_page(self._head, numbers_of_page(index))
-                rows = findings.files
-                lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
-                for number in lacking.keys() & rows.keys() - findings.losses.keys():
-                    if rows[number].is_for(lacking[number]):
-                        listed_size = lacking.pop(number).size or 0
-                        size -= rows[number].size if group.result else listed_size
-                        count -= 1
-                forecast = await self.forecast(lacking)
-                size -= sum(lacking[number].size or 0 for number in forecast.inherited)
-                count -= len(forecast.inherited) + len(forecast.overlaps)
-                all_overlaps += sum(forecast.overlaps.values())
-                largest_overlap = max([largest_overlap, *forecast.overlaps.values()])
-                keeps_older |= forecast.keeps_older or any(row.yields_to_older for row in rows.values())
-        try:
-            await self.reservation.grow_to(size - all_overlaps + largest_overlap + count * FILE_OVERHEAD_BYTES)
-        except NoRoom as refusal:
-            if keeps_older:
-                refusal.advise_replacing(group.id)
-            raise
-        self._overlap_room = largest_overlap
-        if all_overlaps > largest_overlap:
-            self._overlap_room += await self.reservation.add_up_to(all_overlaps - largest_overlap)
-        self.is_tight = self._overlap_room < all_overlaps
+                await self._subtract_existing(needs, index, await read_page(listing, index))
+        return needs
+
+    async def _subtract_existing(self, needs: _Needs, index: int, entries: Mapping[int, Entry]) -> None:
+        """Take into account what the folder has of the `entries` on the listing's page with this index."""
+        # This comes first because it frees space: files that have waited aside replace the older ones.
+        findings = await self._files.check_page(self._head, numbers_of_page(index))
+        rows = findings.files
+        lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
+        for number in lacking.keys() & rows.keys() - findings.losses.keys():
+            if rows[number].is_for(lacking[number]):
+                listed_size = lacking.pop(number).size or 0
+                needs.size -= rows[number].size if self._group.result else listed_size
+                needs.new_files -= 1
+        forecast = await self.forecast(lacking)
+        needs.size -= sum(lacking[number].size or 0 for number in forecast.inherited)
+        needs.new_files -= len(forecast.inherited) + len(forecast.overlaps)
+        needs.all_overlaps += sum(forecast.overlaps.values())
+        needs.largest_overlap = max([needs.largest_overlap, *forecast.overlaps.values()])
+        needs.keeps_older |= forecast.keeps_older or any(row.yields_to_older for row in rows.values())
 
     async def forecast(self, lacking: Mapping[int, Entry]) -> Forecast:
         """Return what will become of the files that are at the paths of these entries."""
