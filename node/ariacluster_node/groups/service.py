@@ -378,7 +378,7 @@ class Groups:
         """Run the group again if that has a purpose. Otherwise, only edit it."""
         assert plan.known is not None
         target = plan.target if self._new_keepers(plan) else None
-        is_stuck = plan.known.state in INACTIVE or self._is_cut_off(plan.known)
+        is_stuck = plan.known.state in INACTIVE or self._waits_for_other_nodes(plan.known)
         must_run = bool(target or plan.twins) or plan.changes_files or is_stuck
         if not target and (target := self._waiting_keeper(plan, must_run)):
             must_run = True
@@ -412,7 +412,7 @@ class Groups:
         is_leaving = any(other.replaces == copy.folder for other in plan.known.copies)
         return target if (must_run or copy.job) and not is_leaving else None
 
-    def _is_cut_off(self, group: Task) -> bool:
+    def _waits_for_other_nodes(self, group: Task) -> bool:
         """Return whether this node has no leader, and waits for files of the group from other nodes."""
         is_waiting = is_wanted_in(group, self.replica.folder, self._folders)
         return self.replica.standalone and is_waiting and group.assigned_to != self.replica.node_id

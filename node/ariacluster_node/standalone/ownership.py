@@ -1,6 +1,14 @@
 """Decide which tasks of the cluster a node runs and changes while it has no leader.
 
-The rest of the cluster may be running the same tasks, so a node starts a download only if it has a reason of its own.
+The rest of the cluster may be running the same tasks, so a node starts a download only if it has a reason of its own:
+
+    reason                                                            function           it may
+    the task runs here, has run here last, or is pinned here          `belongs_to`       run and change it
+    the nodes that have the task are lost, and this one waits for it  `must_take_over`   run and change it
+    no node has the waiting task, and this one is always on           `is_share_of`      run and change it
+    this folder has files of the task, or is to get them              `concerns`         change it
+
+`LocalTable.runs` and `LocalTable.is_own` combine these with what the user has started here.
 """
 
 from collections.abc import Mapping
@@ -50,10 +58,10 @@ def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bo
     holders = other_holders(task, me, folders)
     if not all(node in reach.lost_since for node in holders):
         return False
-    return is_only_target(task, me.folder, folders) or _relieves_sleepers(task, me, holders, folders, reach)
+    return is_only_target(task, me.folder, folders) or _was_receiving_from_laptops(task, me, holders, folders, reach)
 
 
-def _relieves_sleepers(task: Task, me: Member, holders: set[str], folders: Folders, reach: Reach) -> bool:
+def _was_receiving_from_laptops(task: Task, me: Member, holders: set[str], folders: Folders, reach: Reach) -> bool:
     """Return whether this always-on node was receiving an unfinished task from machines that have gone to sleep."""
     members = {member.id: member for folder in folders.values() for member in folder.members}
     copy = task.copy_in(me.folder)

@@ -13,8 +13,9 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NoQuorum, Star
 from ariacluster.domain.task import GroupSpec, Task
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.standalone.hand_over import diverged_groups, hand_over_commands
 from ariacluster_node.standalone.journal import Journal
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, diverged_groups, hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -109,7 +110,7 @@ class Standalone:
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
             try:
-                await self._review()
+                await self._follow_reach()
                 if had_leader and (replica.standalone or self.changes) and self._may_hand_over(now() - since):
                     await self._hand_over()
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
@@ -180,7 +181,7 @@ class Standalone:
                 self._wake()
                 log.info("working without a leader", unsynced_tasks=len(self.changes))
 
-    async def _review(self) -> None:
+    async def _follow_reach(self) -> None:
         """If this node reaches other members than before, find its tasks anew, and take over those of lost nodes."""
         reach, table = self._reach(), self._table
         if table is None or not self._replica.standalone or reach == table.reach:
@@ -188,11 +189,11 @@ class Standalone:
         async with self._lock:
             table.reach = reach
             self.follow()
-            review = await finish_in_thread(table.review)
+            work = await finish_in_thread(table.find_work)
             proposal = Proposal(id=secrets.token_hex(8), at=self._clock.now(), node=self._replica.node_id, commands=())
-            self._announce(table.carry_out(review, proposal)._replace(members_changed=True))
-            if review.abandoned:
-                log.info("downloads taken over without a leader", tasks=len(review.abandoned))
+            self._announce(table.start_work(work, proposal)._replace(members_changed=True))
+            if work.abandoned:
+                log.info("downloads taken over without a leader", tasks=len(work.abandoned))
             await self._save()
 
     def _reach(self) -> Reach | None:

@@ -67,6 +67,11 @@ def copies_with_files(task: Task, folders: Folders) -> list[Copy]:
     return [copy for copy in task.copies if copy.state in HAS_FILES and copy.folder in folders]
 
 
+def folders_with_files(task: Task) -> set[str]:
+    """Return the folders that have all files of the task, also those that have left the cluster."""
+    return {copy.folder for copy in task.copies if copy.state in HAS_FILES}
+
+
 def occupied_folders(task: Task) -> list[str]:
     """Return the folders that may have an intact file of the task. One missing file of many is enough to damage a copy."""
     has_several = task.result is not None and task.result.file_count > 1

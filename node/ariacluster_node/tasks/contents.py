@@ -78,7 +78,7 @@ def has_more_files(task: Task) -> bool:
         return True
     if not (task.result or task.spec.document or task.linked_document):
         return False
-    return task.torrent is not None or _is_cut_off(task) or _offers_files(task)
+    return task.torrent is not None or _has_unlisted_files(task) or _offers_files(task)
 
 
 def _offers_files(task: Task) -> bool:
@@ -86,7 +86,7 @@ def _offers_files(task: Task) -> bool:
     return task.state is TaskState.PAUSED and task.linked_document is not None and task.checkpoint is None
 
 
-def _is_cut_off(task: Task) -> bool:
+def _has_unlisted_files(task: Task) -> bool:
     return task.result is not None and len(task.result.files) < task.result.file_count
 
 
@@ -137,7 +137,7 @@ class TaskContents:
             async with asyncio.timeout(timeout):
                 await self._documents.ensure_local(document.digest)
             wanted = await finish_in_thread(convert, task, await self._documents.read(document.digest))
-        if _is_cut_off(task) and not (published := await finish_in_thread(_derive_paths, task, wanted.files)):
+        if _has_unlisted_files(task) and not (published := await finish_in_thread(_derive_paths, task, wanted.files)):
             async with asyncio.timeout(timeout):
                 published = await self._task_files.published(task)
         return await finish_in_thread(_as_published, task, wanted, published)

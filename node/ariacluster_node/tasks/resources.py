@@ -58,7 +58,7 @@ class TaskResources:
             fields["spared_keepers"] = spared
             if task.listing and task.state is TaskState.PAUSED and task.id in self._replica.unsynced:
                 reason = message("standalone.paused_here", nodes=spared)
-        if self._is_cut_off(task):
+        if self._waits_for_unreachable_nodes(task):
             reason, fields["can_retry_copies"] = "standalone.cut_off", True
         reason = reason or self._reason(task, progress)
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
@@ -84,7 +84,7 @@ class TaskResources:
             skipped=SkippedResource.of(spec.listing.skipped),
         )
 
-    def _is_cut_off(self, task: Task) -> bool:
+    def _waits_for_unreachable_nodes(self, task: Task) -> bool:
         """Return whether this node has no leader, and waits for files from nodes that it doesn't reach."""
         replica = self._replica
         if not replica.standalone or not is_wanted_in(task, replica.folder, self._folders):

@@ -2,7 +2,7 @@
 
 from ariacluster.cli.task_watch import Watch
 from ariacluster_node.groups.service import Groups
-from ariacluster_node.standalone import local_changes, ownership
+from ariacluster_node.standalone import hand_over, local_changes, ownership
 from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.manifests import Owner
 from tests.file_simulation.mutations import Mutation
@@ -51,7 +51,7 @@ MUTATIONS = {
         "add:b rest add:a rest update:a rest leave:b wait delete:b",
     ),
     "delete-only-here": Mutation(
-        local_changes._is_shared,
+        hand_over._is_shared,
         "return ",
         "return False and ",
         "a keeper has lost files",

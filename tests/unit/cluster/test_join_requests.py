@@ -10,7 +10,8 @@ from ariacluster.domain.errors import ConfigError, Conflict, Forbidden
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster.join_requests import INVITATION_MS
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster_node.standalone.hand_over import hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalTable
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Admit,

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.member import MachineKind
 from ariacluster.domain.task import CopyJob, Task, TaskSpec, TaskState
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
+from ariacluster_node.standalone.hand_over import hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
@@ -43,7 +44,7 @@ class Alone:
         """Notice that these nodes have been unreachable for `node_timeout`."""
         self._table.reach = Reach(frozenset(connected), dict.fromkeys(lost, 1))
         self._table.follow(self._cluster.state, replace(self.state.members["a"], machine=machine))
-        self._table.carry_out(self._table.review(), proposal())
+        self._table.start_work(self._table.find_work(), proposal())
 
     def download(self) -> None:
         self.apply(c.Assign("t", self.state.tasks["t"].attempt + 1, "a", ""))

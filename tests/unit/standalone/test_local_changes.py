@@ -23,7 +23,8 @@ from ariacluster.domain.task import (
     spec_hash,
 )
 from ariacluster_node.standalone import local_changes
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster_node.standalone.hand_over import hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalTable
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import replica, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
