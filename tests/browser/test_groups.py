@@ -93,6 +93,8 @@ async def test_skipped_entry_is_shown_and_accepted(watched: Watched, server: Ser
     await page.locator(".ac-status-failed").get_by_role("link", name="gaps", exact=True).click()
     await expect(page.locator(".ac-task-skipped li")).to_contain_text(["404"])
     assert await watched.violations() == []
+    await expect(page.locator(".ac-task-error")).to_contain_text("parts of the folder could not be read")
+    await expect(button(page, "Retry")).to_have_count(0)
     await button(page.locator(".ac-task-error"), "Complete without them").click()
     await button(page.locator("dialog"), "Complete without them").click()
     await expect(page.locator(".ac-task-summary")).to_contain_text("Completed")

@@ -150,13 +150,10 @@ def run(options: Options) -> None:
     try:
         options.storage.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        if error.errno not in (
-            errno.ENOSPC,
-            errno.EDQUOT,
-        ):  # On a full disk, the user needs the web app to delete files.
-            raise StartFailed(
-                f"Can't create the folder {options.storage}: {error.strerror}.", field="storage"
-            ) from None
+        # On a full disk, the user needs the web app to delete files.
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            problem = f"Can't create the folder {options.storage}: {error.strerror}."
+            raise StartFailed(problem, field="storage") from None
     # NiceGUI reads this when it is imported; without it, it writes to the working folder.
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve

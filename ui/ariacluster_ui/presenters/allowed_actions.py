@@ -129,6 +129,7 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
             offered.add("exclude_failed")
         if group.skipped.blocking_count and group.files_by_status.keys() == {"completed"}:
             offered.add("accept_skipped")
+            offered.discard("retry")  # Only a sync reads the folder again.
     return [action for action in GROUP_ACTIONS if action in offered]
 
 

@@ -313,6 +313,8 @@ def _reason(task: TaskResource) -> str:
     if task.has_lost_files and task.damaged:  # without the advice to retry, because there is a button for that
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
+    if task.reason_code.startswith("group.skipped"):  # The page lists these entries, and has buttons for the commands.
+        return "task.reason.skipped"
     return message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
 
 
