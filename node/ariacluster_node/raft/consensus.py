@@ -327,6 +327,8 @@ class PySyncObjConsensus:
             outcome, error = await self._request(partial(self._thread.change, after), deadline)
             if outcome is Outcome.REFUSED and error is not None:
                 raise error
+            if outcome is Outcome.DISK_FULL:
+                raise Unavailable("raft.disk_full")
             if outcome in (Outcome.NOT_TAKEN, Outcome.FULL):
                 raise NoLeader("raft.not_leader")
             if outcome is not Outcome.DONE:

@@ -67,10 +67,13 @@ class _SyncObj(Compaction):
     def change(self, voters: Collection[str], token: Any) -> None:
         """On the leader: set the voters, adding or removing one node."""
         command = voter_configuration.encode(voters)
-        if self._isLeader():
-            self._applyCommand(command, partial(self._settled, token), _COMMAND_TYPE.MEMBERSHIP)
-        else:
+        if not self._isLeader():
             self._host.settle(token, Outcome.NOT_TAKEN, None)
+        elif self.__raftLog.is_full:
+            # The new voters might need this node for a majority, and no further change could be committed to undo that.
+            self._host.settle(token, Outcome.DISK_FULL, None)
+        else:
+            self._applyCommand(command, partial(self._settled, token), _COMMAND_TYPE.MEMBERSHIP)
 
     def read(self, token: Any) -> None:
         """Settle once everything is applied here that was committed anywhere before this call (§6.4)."""

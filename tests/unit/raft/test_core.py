@@ -316,6 +316,15 @@ def test_leader_with_a_full_disk_refuses_changes_only_if_they_need_its_vote(b: S
     assert b.settled["second"] == (Outcome.DISK_FULL, None)
 
 
+def test_leader_with_a_full_disk_keeps_all_voters(b: Stage) -> None:
+    b.lead()
+    b.disk.fail_with(FULL)
+    b.core.submit(b"x", "first")
+    b.turn()
+    b.core.change(("b", "c"), "removal")
+    assert b.settled["removal"] == (Outcome.DISK_FULL, None)
+
+
 def test_heartbeats_are_answered_while_the_disk_is_slow(b: Stage) -> None:
     b.append(2, 0, x(3, 1))
     b.is_slow = True
