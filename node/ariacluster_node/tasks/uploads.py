@@ -15,9 +15,11 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_tracker, redact_url
 from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
+from ariacluster.domain.member import Member
 from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, TaskSpec, digest_of
 from ariacluster.domain.torrent import read_torrent
+from ariacluster.messages import message
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
@@ -138,38 +140,35 @@ class Documents:
 
     async def _replicate(self, digest: str, data: bytes) -> None:
         status, me = self._replica.consensus.status(), self._replica.node_id
-        api_addresses = {
-            member.id: member.api_address
-            for member in self._replica.state.members.values()
-            if member.id in status.voters
-        }
+        receivers = [member for member in self._replica.state.members.values() if member.id in status.voters]
         missing = len(status.voters) // 2 + 1 - (me in status.voters)
         if missing <= 0 or self._replica.standalone:
             return
+        refusals: list[str] = []
         async with asyncio.TaskGroup() as group:
             pending = {
-                group.create_task(self._send_to(api_address, digest, data))
-                for node, api_address in api_addresses.items()
-                if node != me
+                group.create_task(self._send_to(member, digest, data)) for member in receivers if member.id != me
             }
             deadline = self._clock.monotonic() + REPLICATION_TIMEOUT_S
             while missing > 0 and pending and (time_left := deadline - self._clock.monotonic()) > 0:
                 done, pending = await asyncio.wait(pending, timeout=time_left, return_when=asyncio.FIRST_COMPLETED)
-                missing -= sum(send.result() for send in done)
+                missing -= sum(not send.result() for send in done)
+                refusals += [send.result() for send in done if send.result()]
             for send in pending:
                 send.cancel()
         if missing > 0:
             await self._replica.sync_for_write(fall_back=True)  # the leader may be gone as well
             if not self._replica.standalone:
-                raise NoQuorum("document.no_majority")
+                raise NoQuorum(refusals[0] if refusals else "document.no_majority")
 
-    async def _send_to(self, api_address: str, digest: str, data: bytes) -> bool:
+    async def _send_to(self, member: Member, digest: str, data: bytes) -> str:
+        """Return why the node has not stored the document, as a message; empty if it has."""
         try:
-            await self._peer_client.send_document(api_address, digest, data)
+            await self._peer_client.send_document(member.api_address, digest, data)
         except AriaClusterError as error:
-            log.info("document rejected", node=api_address, reason=error.detail)
-            return False
-        return True
+            log.info("document rejected", node=member.name, reason=error.detail)
+            return message("document.refused", node=member.name, error=error.message)
+        return ""
 
     # -- other nodes ----------------------------------------------------------------------------------------------
 

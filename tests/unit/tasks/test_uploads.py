@@ -181,7 +181,7 @@ async def test_too_large_document_is_refused_before_unpacking(node: SiteNode) ->
 
 async def test_document_needs_majority(site: FakeSite, node: SiteNode) -> None:
     site.peers.unreachable = {"a:8000", "c:8000"}
-    with pytest.raises(NoQuorum, match="Nothing was submitted"):
+    with pytest.raises(NoQuorum, match=r"Nothing was submitted, because [ac] could not store"):
         await node.submit(upload(), None)
     assert node.replica.state.tasks == {}
     site.peers.unreachable = {"a:8000"}
