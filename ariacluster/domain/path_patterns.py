@@ -165,6 +165,22 @@ def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
     return group
 
 
+def merged(base: GroupSpec, later: GroupSpec, earlier: GroupSpec) -> GroupSpec:
+    """Return `later` with the selections of both versions of `base`, which were changed without knowing of each other.
+
+    The new exclusions of one version apply to the files of `base`, but not to those that the other has newly asked for.
+    """
+    excluded = [pattern for pattern in (*later.exclude, *earlier.exclude) if pattern not in base.exclude]
+    selections: list[Selection] = []
+    for selection in (*selections_of(later), *selections_of(earlier)):
+        is_new = not any(_contains(old, selection) for old in selections_of(base))
+        narrowed = selection if is_new else Selection(selection.include, _joined(selection.exclude, excluded))
+        if not any(_contains(kept, narrowed) for kept in selections):
+            selections.append(narrowed)
+    first, *others = selections
+    return replace(later, include=first.include, exclude=first.exclude, earlier=tuple(others))
+
+
 def excluding(group: GroupSpec, patterns: Collection[str]) -> GroupSpec:
     """Return the group without the files that match."""
     earlier = tuple(Selection(old.include, _joined(old.exclude, patterns)) for old in group.earlier)

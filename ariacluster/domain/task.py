@@ -177,8 +177,7 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     earlier: tuple[Selection, ...] = ()
-    """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`.
-    Each of them excludes at least as much as `exclude`."""
+    """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`."""
     revision: str = ""
     listing: StoredListing = StoredListing()
 

@@ -1,10 +1,13 @@
 """Merge the listings that the cluster and a node without a leader have each made of one group."""
 
+from collections.abc import Collection
 from contextlib import closing
+from itertools import count
 
 from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
+from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import Entry, StoredListing
 from ariacluster.domain.task import GroupSpec
 from ariacluster_node.groups.plan import Draft
@@ -18,24 +21,33 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
     The files keep the numbers that they have in `known`. Raises `AriaClusterError` if a page can't be read or stored.
     """
     earlier, later = sorted((known, own), key=lambda group: group.listing.listed_at)
-    excluded = [pattern for pattern in (*known.exclude, *own.exclude) if pattern not in base.exclude]
-    is_excluded = path_patterns.matcher(excluded)
+    patterns = path_patterns.merged(base, later, earlier)
+    was_selected, is_selected = path_patterns.group_selector(base), path_patterns.group_selector(patterns)
     unmatched = await _entries_with_other_numbers(listings, known, own)
+    namesakes: list[Entry] = []
+
+    def merge(entry: Entry, other: Entry) -> Entry:
+        if not known.source and entry.url != other.url:  # In a list, these are two files.
+            namesakes.append(other)
+            return entry
+        if entry.changed_at == other.changed_at and was_selected(entry.path) != is_selected(entry.path):
+            # One side has excluded the file or asked for it again, and the other has not updated it.
+            is_excluded = not is_selected(entry.path)
+            return replace(entry, is_dropped=is_excluded or (entry.is_dropped and other.is_dropped))
+        return _choose(entry, known.listing, other, own.listing)
+
     with closing(Draft(known.listing, later.listing.listed_at + 1)) as draft:
-
-        def append(entry: Entry, before: Entry | None) -> None:
-            entry = replace(entry, is_dropped=True) if is_excluded(entry.path) else entry
-            draft.append(entry, is_changed=entry != before)
-
         for index in range(len(known.listing.pages)):
             own_page = await _page(listings, own, index)
             async for number, entry in in_turns((await _page(listings, known, index)).items()):
                 other = own_page.get(number)
                 if other is None or other.path != entry.path:
                     other = unmatched.pop(entry.path, entry)
-                append(_choose(entry, known.listing, other, own.listing), entry)
-        async for entry in in_turns(unmatched.values()):
-            append(entry, None)
+                chosen = merge(entry, other)
+                draft.append(chosen, is_changed=chosen != entry)
+        renamed = await _with_free_paths(listings, namesakes, known, unmatched) if namesakes else []
+        async for entry in in_turns([*unmatched.values(), *renamed]):
+            draft.append(entry, is_changed=True)
         listing = await draft.store(listings)
     updated = max((later, earlier), key=lambda group: group.listing.replaced_at)
     listing = replace(
@@ -44,7 +56,6 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         replace_asked_at=max(known.listing.replace_asked_at, own.listing.replace_asked_at),
         skipped=later.listing.skipped,
     )
-    patterns = path_patterns.excluding(path_patterns.united(later, earlier), excluded)
     return replace(patterns, listing=listing, revision=updated.revision)
 
 
@@ -73,6 +84,23 @@ async def _entries_with_other_numbers(listings: Listings, known: GroupSpec, own:
             if number not in known_page or known_page[number].path != entry.path:
                 added[entry.path] = entry
     return added
+
+
+async def _with_free_paths(
+    listings: Listings, entries: list[Entry], known: GroupSpec, added: Collection[str]
+) -> list[Entry]:
+    """Return the entries with numbers in their names, so that they differ from the files of `known` and the `added` paths."""
+    taken = set(added)
+    for index in range(len(known.listing.pages)):
+        taken.update(entry.path for entry in (await _page(listings, known, index)).values())
+    renamed = []
+    async for entry in in_turns(entries):
+        folder, slash, name = entry.path.rpartition("/")
+        candidates = (folder + slash + numbered(name, number) for number in count(1))
+        path = next(path for path in candidates if path not in taken)
+        taken.add(path)
+        renamed.append(replace(entry, path=path, is_renamed=True))
+    return renamed
 
 
 async def _page(listings: Listings, group: GroupSpec, index: int) -> dict[int, Entry]:

@@ -43,7 +43,9 @@ class Walk:
         self.pages = pages
         group = spec.group or GroupSpec()
         self._is_selected = path_patterns.group_selector(group)
-        self._is_excluded = path_patterns.matcher(group.exclude)
+        self._exclusions = [
+            path_patterns.matcher(selection.exclude) for selection in path_patterns.selections_of(group)
+        ]
         self._page_tokens: set[int] = set()
         self.start_over()
 
@@ -59,7 +61,8 @@ class Walk:
 
     def is_excluded(self, path: str) -> bool:
         """Return whether the user wants nothing at or below a path, which is given as the server has it."""
-        return self._is_excluded(clean_path(path))
+        cleaned = clean_path(path)
+        return all(excludes(cleaned) for excludes in self._exclusions)
 
     def turn_page(self, token: str) -> None:
         """Count a further page, by its token or link."""

@@ -119,10 +119,14 @@ def _is_shared(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
 
 
 def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
-    """Return whether the cluster works on a group for other keepers, or for a request that `me` has not seen."""
-    if known.listing is None or known.state in FINAL:
+    """Return whether the cluster has work left on a group for other keepers, or for a request that `me` has not seen."""
+    if known.listing is None:
         return False
-    return base.state in FINAL or _is_shared(base, known, cluster, me)
+    has_failed_since = known.state is TaskState.FAILED and base.state is not TaskState.FAILED
+    newly_waiting = _waiting_folders(known) - _waiting_folders(base) - {_folder_of(cluster, me)}
+    has_late_keepers = known.state is TaskState.COMPLETED and bool(newly_waiting)
+    has_work_left = known.state not in FINAL or has_failed_since or has_late_keepers
+    return has_work_left and (base.state in FINAL or _is_shared(base, known, cluster, me))
 
 
 def _stops_only_here(own: Task, known: Task, cluster: ClusterState, me: str) -> bool:
@@ -260,6 +264,10 @@ def _is_leaving(task: Task, cluster: ClusterState) -> bool:
 
 def _user_jobs(task: Task) -> set[str]:
     return {copy.folder for copy in task.copies if copy.job is CopyJob.USER}
+
+
+def _waiting_folders(task: Task) -> set[str]:
+    return {copy.folder for copy in task.copies if copy.job}
 
 
 def _keepers(group: Task) -> set[str]:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import MachineKind
-from ariacluster.domain.task import CopyJob, Task, TaskSpec, TaskState
+from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskSpec, TaskState
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
 from ariacluster_node.standalone.ownership import Reach
@@ -324,3 +324,25 @@ def test_tidied_list_ends_no_update_that_runs_at_home(is_updating: bool) -> None
         cluster.apply(sync(cluster.task))
     cluster.apply(*hand_over_commands(alone.changes, cluster.state, "a"))
     assert ("t" in cluster.state.tasks) == is_updating
+
+
+@pytest.mark.parametrize("outcome", ["failed", "b sleeps", "only a sleeps"])
+def test_tidied_list_keeps_an_update_that_has_ended_but_left_a_keeper_behind(outcome: str) -> None:
+    cluster = kept_by_a_and_b()
+    cluster.apply(c.WantCopy("t", "c", CopyJob.USER))
+    cluster.settle()
+    alone = Alone(cluster)
+    alone.apply(c.Remove("t"))
+    cluster.apply(sync(cluster.task), c.MarkLost("a", 1))
+    if outcome == "failed":
+        attempt = cluster.task.attempt + 1
+        cluster.apply(c.Assign("t", attempt, "b", ""), c.Fail("t", attempt, FailureKind.LINK, 3, "Not found.", 0.5))
+        assert cluster.task.state is TaskState.FAILED
+    else:
+        if outcome == "b sleeps":
+            cluster.apply(c.MarkLost("b", 1))
+        cluster.download_on("c")
+        cluster.settle()
+        assert cluster.task.state is TaskState.COMPLETED
+    cluster.apply(*hand_over_commands(alone.changes, cluster.state, "a"))
+    assert ("t" in cluster.state.tasks) == (outcome != "only a sleeps")

@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 from typing import cast
 
+import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.listing import Entry, StoredListing
-from ariacluster.domain.task import GroupSpec, digest_of
+from ariacluster.domain.task import GroupSpec, Selection, digest_of
 from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.uploads import Documents
@@ -31,7 +32,7 @@ async def test_merge_has_the_patterns_of_both_and_the_updated_version_of_each_fi
 
     async def group(entries: Sequence[Entry], include: str, **times: int) -> GroupSpec:
         listing = replace(StoredListing(pages=(await listings.store_page(entries),)), **times)
-        return GroupSpec(include=("config", "both", include), revision=include, listing=listing)
+        return GroupSpec(source="index", include=("config", "both", include), revision=include, listing=listing)
 
     updated = await group([entry("config", 5), entry("q4", 5), entry("both", 5)], "q4", listed_at=5, replaced_at=5)
     later = await group([entry("config"), entry("both", 9), entry("q5", 9)], "q5", listed_at=9)
@@ -47,9 +48,49 @@ async def test_merge_has_the_patterns_of_both_and_the_updated_version_of_each_fi
 async def test_merge_keeps_an_exclusion_of_the_earlier_side_and_the_clusters_entry_for_the_same_file() -> None:
     listings = Listings(cast(Documents, Pages()))
     here, there = (replace(entry("new", changed_at), version="v1") for changed_at in (5, 9))
+    dropped = replace(entry("w2"), is_dropped=True)
     pages = [await listings.store_page([entry("w2"), added]) for added in (here, there)]
-    known = GroupSpec(exclude=("w2",), listing=StoredListing(pages=(pages[0],), listed_at=5))
-    own = GroupSpec(listing=StoredListing(pages=(pages[1],), listed_at=9))
+    known = GroupSpec(source="index", exclude=("w2",), listing=StoredListing(pages=(pages[0],), listed_at=5))
+    own = GroupSpec(source="index", listing=StoredListing(pages=(pages[1],), listed_at=9))
     merged = await merge_listings(listings, GroupSpec(), known, own)
-    assert list((await listings.page(merged.listing, 0)).values()) == [replace(entry("w2"), is_dropped=True), here]
+    assert list((await listings.page(merged.listing, 0)).values()) == [dropped, here]
     assert not path_patterns.group_selector(merged)("w2")
+
+
+async def merged_entries(base: GroupSpec, *sides: tuple[GroupSpec, Sequence[Entry]]) -> tuple[GroupSpec, list[Entry]]:
+    """Merge two versions of a group with these entries. The second one was listed later."""
+    listings = Listings(cast(Documents, Pages()))
+    known, own = [
+        replace(group, listing=StoredListing(pages=(await listings.store_page(entries),), listed_at=listed_at))
+        for listed_at, (group, entries) in enumerate(sides, 5)
+    ]
+    merged = await merge_listings(listings, base, known, own)
+    return merged, list((await listings.page(merged.listing, 0)).values())
+
+
+@pytest.mark.parametrize("is_request_later", [False, True])
+@pytest.mark.parametrize(
+    ("base", "other_request"),
+    [
+        (GroupSpec(source="index", include=("config",)), Selection(("q*",), ("q8",))),
+        (GroupSpec(source="index", exclude=("q8",)), Selection((), ("q8",))),
+    ],
+)
+async def test_file_that_one_side_asks_for_stays_although_the_other_excludes_it(
+    base: GroupSpec, other_request: Selection, is_request_later: bool
+) -> None:
+    files = [entry("config"), entry("q8")]
+    requesting = path_patterns.extended(base, Selection(("q8",), ())), files
+    for other_files in ([files[0]], [files[0], replace(files[1], is_dropped=True)]):
+        excluding = path_patterns.extended(base, other_request), other_files
+        sides = (excluding, requesting) if is_request_later else (requesting, excluding)
+        merged, entries = await merged_entries(base, *sides)
+        assert entries == files
+        assert path_patterns.group_selector(merged)("q8")
+
+
+async def test_two_links_of_a_list_with_one_name_both_stay() -> None:
+    first, second = entry("setup.exe", 5), entry("setup.exe", 6)
+    taken = entry("setup.1.exe", 6)
+    _, entries = await merged_entries(GroupSpec(), (GroupSpec(), [first]), (GroupSpec(), [second, taken]))
+    assert entries == [first, taken, replace(second, path="setup.2.exe", is_renamed=True)]
