@@ -30,8 +30,9 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         if not known.source and entry.url != other.url:  # In a list, these are two files.
             namesakes.append(other)
             return entry
-        if entry.changed_at == other.changed_at and was_selected(entry.path) != is_selected(entry.path):
-            # One side has excluded the file or asked for it again, and the other has not updated it.
+        is_untouched = max(entry.changed_at, other.changed_at) <= base.listing.listed_at
+        if is_untouched and was_selected(entry.path) != is_selected(entry.path):
+            # One side has excluded the file or asked for it again. A newer version stays, because a user may wait for it.
             is_excluded = not is_selected(entry.path)
             return replace(entry, is_dropped=is_excluded or (entry.is_dropped and other.is_dropped))
         return _choose(entry, known.listing, other, own.listing)

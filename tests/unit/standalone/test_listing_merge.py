@@ -89,6 +89,12 @@ async def test_file_that_one_side_asks_for_stays_although_the_other_excludes_it(
         assert path_patterns.group_selector(merged)("q8")
 
 
+async def test_file_that_the_cluster_has_added_stays_although_the_other_side_excludes_it() -> None:
+    base, files = GroupSpec(source="index"), [entry("config"), entry("q8", 5)]
+    _, entries = await merged_entries(base, (base, files), (replace(base, exclude=("q8",)), files[:1]))
+    assert entries == files
+
+
 async def test_two_links_of_a_list_with_one_name_both_stay() -> None:
     first, second = entry("setup.exe", 5), entry("setup.exe", 6)
     taken = entry("setup.1.exe", 6)
