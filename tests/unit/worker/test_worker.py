@@ -584,12 +584,14 @@ async def test_low_disk_evacuates_and_full_disk_stops_downloads(site: FakeSite) 
         await until(lambda: not node.downloader.jobs)
         assert node.worker.problem.startswith("health.disk ")
         assert node.storage.staging[A]["file.bin"] == b"123"
-        disk(node, MIN_FREE)
+        disk(node, MIN_FREE - 1)
         await rounds(node)
-        assert node.downloader.jobs == {}, "not before there is some more room"
-        disk(node, 2 * MIN_FREE)
+        assert node.downloader.jobs == {}, "not before `min_free` is free again"
+        disk(node, MIN_FREE)
         await until(lambda: A in node.downloader.jobs)
-        assert (node.worker.evacuate, node.worker.problem) == (False, "")
+        assert (node.worker.evacuate, node.worker.problem) == (True, "")
+        disk(node, 2 * MIN_FREE)
+        await until(lambda: not node.worker.evacuate)
     assert node.storage.staging[A]["file.bin"] == b"123"
     assert node.task(A).attempt == 1
 
