@@ -46,7 +46,7 @@ def may_be_folder(link: str) -> bool:
     """Return whether it is worth asking the server if the link is a folder."""
     url = split(link)
     if url.scheme in ("http", "https") and SHARE.fullmatch(url.path):
-        return True  # The question goes to another address than the link.
+        return True  # The node asks the share's WebDAV address, so it can't use up a link that works only once.
     # A link with a token may work only once, and some servers count any request.
     is_harmless = url.scheme in ("ftp", "sftp") or (_SORTING.fullmatch(url.query) and not has_token(url.path))
     return is_folder(link) or bool(url.host and url.path[-1:] in ("", "/") and is_harmless)

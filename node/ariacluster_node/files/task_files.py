@@ -311,7 +311,7 @@ class TaskFiles:
         return (await self._ask_for_rows(node, request)).rows
 
     async def bytes_below(self, group_id: str, path: str, node: str) -> int:
-        """Return the bytes that a node has in the folder of a group, whoever has put them there. Raises `Unavailable`."""
+        """Return the disk space in bytes that all files below `path` take on a node. Raises `Unavailable`."""
         return (await self._ask_for_rows(node, RowsRequest(task=group_id, count=0, measure=path))).measured_bytes
 
     async def _ask_for_rows(self, node: str, request: RowsRequest) -> Rows:

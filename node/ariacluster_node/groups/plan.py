@@ -231,7 +231,10 @@ class Plan:
 
     @property
     def _may_keep_older_files(self) -> bool:
-        """Whether a keeper may have files of an earlier download. They are reported only when it has all others."""
+        """Whether a keeper may still have older versions from an earlier download.
+
+        A keeper reports such files only once its copy is complete, so an unfinished group may have them unnoticed.
+        """
         if self.known is None:
             return False
         is_unreported = self.known.state is not TaskState.COMPLETED and not self.draft.old.replace_asked_at

@@ -356,8 +356,10 @@ class Groups:
     async def _least_need(self, plan: Plan, node: Candidate) -> int:
         """Return the bytes that a node needs at least. It finds the exact number itself before it begins; see `GroupSpace`."""
         total = plan.draft.files.total_bytes
-        is_keeper = node.view.member.folder in self._old_keepers(plan)
-        new, replacement = (plan.new.total_bytes, plan.replacement_bytes) if is_keeper else (total, 0)
+        if node.view.member.folder in self._old_keepers(plan):
+            new, replacement = plan.new.total_bytes, plan.replacement_bytes
+        else:
+            new, replacement = total, 0
         if new and new + replacement > node.free:
             # The group may inherit or replace the files that an earlier download has left in its folder.
             present = await self.downloaded.bytes_below(plan.id, plan.spec.path, node.id)

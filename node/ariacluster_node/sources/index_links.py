@@ -25,7 +25,7 @@ _FOLDER_FIELDS = ("dir", "directory", "folder", "subdir", "cd")
 """Scripts get the path of a folder in such a field."""
 
 _PATH_FIELDS = (*_FOLDER_FIELDS, "path", "d", "p")
-"""The further ones may have the path of a file, too."""
+"""Scripts get a path in such a field. In `path`, `d` and `p`, it may be that of a folder or of a file."""
 
 _FILE_FIELDS = ("file", "filename", "download", "dl", "get", "f")
 
@@ -236,7 +236,8 @@ class PageLinks:
         if located is None:
             if server == self._server and names_below(place.names, self._folder) is not None:
                 return Navigation()
-            return Elsewhere("".join(place.names[-1:]) + "/" * (place.is_folder is not False))
+            name = place.names[-1] if place.names else ""
+            return Elsewhere(name if place.is_folder is False else f"{name}/")
         fields = [field for field in place.fields if field not in self._own_fields]
         if word := _command_in(link, fields, text):
             return Command(word)
@@ -287,7 +288,7 @@ class PageLinks:
         return Navigation()
 
     def _unknown(self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_listing: bool) -> Found:
-        """Return a link that selects something without a name in a folder."""
+        """Return a link such as `get.php?id=5`, of which only the server can tell whether it is a file or a page."""
         public = "&".join(filter(_is_public, fields))
         name = decode(without_session(link.path).rpartition("/")[2]) + (f"?{public}" if public else "")
         child = Child(

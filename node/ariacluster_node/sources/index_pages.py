@@ -322,12 +322,14 @@ class _Site:
 
         await run_all(*(work() for _ in range(CONNECTIONS)))
         for child in side_pages:
+            read = self._read_unknown_page if child.is_nameless else self._read_document
             try:
-                await (self._read_unknown_page if child.is_nameless else self._read_document)(reading, child)
+                await read(reading, child)
             except LimitReached:
                 raise
             except (GatewayError, ListingFailed):
-                if child.is_nameless:  # The download of a document will show the error.
+                # A page with a name stays in the listing as a file, so its download will show the error.
+                if child.is_nameless:
                     self._skip_unknown(child)
         return bool(side_pages)
 
@@ -607,7 +609,7 @@ def _is_static(page: Page) -> bool:
 
 
 class _OutsideLinks:
-    """Reports the links of one page that leave the group's folder. Those that are listed like files may be missed."""
+    """Reports the links of one page that leave the group's folder. One that looks like an entry keeps it from completing."""
 
     def __init__(self, walk: Walk, folder: Folder, *, is_generated: bool) -> None:
         self._walk = walk
@@ -670,8 +672,10 @@ async def _targets(page: Page, links: PageLinks) -> AsyncIterator[tuple[Anchor, 
     async for anchor in anchors_in(page.body):
         if anchor.tag == b"base":
             links.set_base(anchor.href)
+        elif anchor.tag == b"a":
+            yield anchor, links.target_of(anchor.href, anchor.text, anchor.size)
         else:
-            yield anchor, links.target_of(anchor.href, anchor.text, anchor.size) if anchor.tag == b"a" else None
+            yield anchor, None
 
 
 def _start_of(page: Page) -> str:

@@ -126,5 +126,8 @@ def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders)
 
 
 def _is_chosen(task: Task, me: Member, servers: list[Member]) -> bool:
-    """The servers can't agree on anything now, so each computes the same choice (rendezvous hashing)."""
+    """Return whether this node is the one of the servers that runs the task.
+
+    They can't agree on anything without a leader, so each computes the same choice (rendezvous hashing).
+    """
     return bool(servers) and max(servers, key=lambda server: short_hash((task.id, server.id))).id == me.id

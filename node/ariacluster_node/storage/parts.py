@@ -61,7 +61,7 @@ class _Staged(NamedTuple):
 
 @dataclass
 class Forecast:
-    """What publishing will do with the files that have the names of new ones. Those that it doesn't name stay."""
+    """The expected outcome for a group's new files whose paths are already taken. Other existing files stay as they are."""
 
     inherited: set[int] = field(default_factory=set)
     """The numbers of the new files that need not be fetched."""
@@ -134,7 +134,7 @@ class PartPublisher:
         return rows
 
     def forecast(self, head: Manifest, wanted: Mapping[int, ManifestFile], sizes: Mapping[int, int]) -> Forecast:
-        """Foresee `inherit` and `publish` for the `wanted` files at whose paths there are files with these `sizes`."""
+        """Predict the outcome of `inherit` and `publish`. `sizes`: by number, the bytes of the file at a wanted path."""
         forecast = Forecast()
         with self._manifests.current():
             for number, size in sizes.items():
@@ -152,7 +152,7 @@ class PartPublisher:
         return forecast
 
     def _is_left_over(self, head: Manifest, owners: list[Owner]) -> bool:
-        """Return whether a gone group has left the file with these owners to this group, with the bytes that it wrote."""
+        """Return whether the file is unchanged, and this group may inherit it from a group that was removed."""
         if not owners or not owners[0].is_left_to(head) or is_used_by_others(head, owners):
             return False
         return self._publisher.has_its_bytes(owners[0].file)

@@ -721,7 +721,7 @@ class StoredFiles:
         return await _read(self._parts.forecast, head, wanted, sizes)
 
     def _bytes_below(self, path: str) -> int:
-        split_path(path)
+        split_path(path)  # This refuses a path that leaves the download folder.
         is_missing = bool(missing_folders(self._root, path))
         return 0 if is_missing else allocated_bytes(self._root / path)
 

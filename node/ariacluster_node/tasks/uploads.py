@@ -152,8 +152,11 @@ class Documents:
             deadline = self._clock.monotonic() + REPLICATION_TIMEOUT_S
             while missing > 0 and pending and (time_left := deadline - self._clock.monotonic()) > 0:
                 done, pending = await asyncio.wait(pending, timeout=time_left, return_when=asyncio.FIRST_COMPLETED)
-                missing -= sum(not send.result() for send in done)
-                refusals += [send.result() for send in done if send.result()]
+                for send in done:
+                    if refusal := send.result():
+                        refusals.append(refusal)
+                    else:
+                        missing -= 1
             for send in pending:
                 send.cancel()
         if missing > 0:
