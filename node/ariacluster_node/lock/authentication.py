@@ -39,6 +39,19 @@ class Principal(NamedTuple):
         if not (self.is_owner or self.has_proof):
             raise Forbidden("auth.owner_needed")
 
+    @property
+    def is_trusted(self) -> bool:
+        """Whether the sender has shown that it may administer the cluster: it is an owner of this node, or has the password or
+        an `admin` token. Everybody has the scope `admin` in an open cluster, and any machine can become its member."""
+        if self is MEMBER or self.scope != "admin":
+            return False
+        return self.has_proof or self.credential != ANONYMOUS
+
+    def require_trust(self) -> None:
+        """Raise `Forbidden` unless the sender `is_trusted`. It guards actions whose effect would outlast a lock."""
+        if not self.is_trusted:
+            raise Forbidden("auth.owner_needed")
+
 
 STRANGER = Principal(None, ANONYMOUS)
 MEMBER = Principal("admin")
