@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ariacluster.cli.commands.up_ui_doctor import node_module_command
+from ariacluster.cli.commands.up_doctor import node_module_command
 from ariacluster.domain.errors import InvalidInput
 
 DISCOVERY_TIMEOUT_S = 1.5

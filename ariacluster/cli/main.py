@@ -34,7 +34,7 @@ ALIASES = "The commands of the original Aria Cluster still work: create (add), t
 
 COMMANDS = {
     "up": "Start a node on this machine.",
-    "ui": "Open the cluster in the browser.",
+    "ui": "Open the web app as the owner, with a link that works once.",
     "status": "Show the leader, the nodes and the number of tasks.",
     "add": "Add downloads: one task per URL, file or line of a list.",
     "task": "List, follow and change downloads.",
@@ -59,8 +59,8 @@ SHORTCUTS = {
 }
 """Commands of `task` that also work without this word."""
 
-PROGRAMS = ("up", "ui", "doctor")
-"""These share the module `up_ui_doctor`. Every other command has a module of its name in `cli/commands`."""
+PROGRAMS = ("up", "doctor")
+"""These share the module `up_doctor`. Every other command has a module of its name in `cli/commands`."""
 
 HIDDEN = {"create": "add", "tasks": "task", "workers": "node"}
 """Aliases and their modules."""
@@ -98,7 +98,7 @@ def build() -> TyperGroup:
     app.callback(invoke_without_command=True, epilog=epilog)(common)
     root = typer.main.get_group(app)
     for name, summary in COMMANDS.items():
-        root.add_command(LazyCommand(name, module="up_ui_doctor" if name in PROGRAMS else name, help=summary))
+        root.add_command(LazyCommand(name, module="up_doctor" if name in PROGRAMS else name, help=summary))
         if name == "add":
             for shortcut, text in SHORTCUTS.items():
                 root.add_command(LazyCommand(shortcut, module="task", help=f"{text} (short for `task {shortcut}`)."))

@@ -20,6 +20,7 @@ from ariacluster.protocol.access import (
     AccessResource,
     LockPlanResource,
     LockRequest,
+    LoginLinkResource,
     LoginRequest,
     NewTokenResource,
     PasswordRequest,
@@ -162,6 +163,15 @@ class NodeClient:
         """Raises `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster is open. `visitor`: see `LoginRequest`."""
         body = LoginRequest(password=password, visitor=visitor)
         return await self._transport.send("POST", routes.LOGIN, body, SessionResource)
+
+    async def create_login_link(self) -> LoginLinkResource:
+        """Raises `Forbidden` without the owner token, and `Conflict` if the node has no web app."""
+        return self._transport.decode(await self._transport.call("POST", routes.LOGIN_LINKS), LoginLinkResource)
+
+    async def login_with_link(self, code: str) -> SessionResource:
+        """Use up a link from `create_login_link`. Raises `Unauthorized`."""
+        body = LoginRequest(link_code=code)
+        return await self._transport.send("POST", routes.LOGIN, body, SessionResource, idempotent=False)
 
     async def lock_plan(self) -> LockPlanResource:
         """Return the things to check before `lock`. Raises `Forbidden` without the owner token."""

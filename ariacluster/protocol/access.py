@@ -1,6 +1,5 @@
 """Requests and resources of the lock: the password, logins and tokens."""
 
-import hmac
 from datetime import datetime
 from typing import Annotated, Literal
 
@@ -26,16 +25,13 @@ def check_new_password(password: str) -> None:
         raise InvalidInput("auth.invalid_password", least=MIN_PASSWORD_CHARS, most=MAX_PASSWORD_CHARS, field="password")
 
 
-def ownership_proof(owner_token: str) -> str:
-    """Return a token that can lock an open cluster, and is invalid in a locked one. It may travel without HTTPS."""
-    return hmac.digest(owner_token.encode(), b"ownership proof", "sha256").hex()
-
-
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `POST /login`. `visitor`: the IP address that a wrong password counts against, if the node's web app asks for
-    somebody else. It is ignored without the owner token."""
+    """Body of `POST /login`. `link_code` replaces the password: it is the part after `#` of a link from `POST /login/links`.
+    `visitor`: the IP address that a wrong password counts against, if the node's web app asks for somebody else. It is ignored
+    without the owner token."""
 
-    password: str
+    password: str = ""
+    link_code: str | None = None
     visitor: Address = ""
 
 
@@ -63,7 +59,7 @@ class TokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 class AccessResource(msgspec.Struct, frozen=True, kw_only=True):
     """The rights of the request's credential. `scope`: null if it has none; everybody has `admin` in an open cluster.
-    `owner`: it is the owner token of this node or, while the cluster is open, the output of `ariacluster token owner`.
+    `owner`: it is the owner token of this node or, while the cluster is open, a session from a link of `ariacluster ui`.
     The other fields are those that the node announces to everybody."""
 
     locked: bool
@@ -78,6 +74,13 @@ class SessionResource(msgspec.Struct, frozen=True, kw_only=True):
     """A login. `session` works like an `admin` token until it expires or the password changes."""
 
     session: str
+    expires_at: datetime
+
+
+class LoginLinkResource(msgspec.Struct, frozen=True, kw_only=True):
+    """A link to the node's web app that works once. It logs the browser in or, in an open cluster, makes it an owner."""
+
+    url: str
     expires_at: datetime
 
 

@@ -37,6 +37,7 @@ CLUSTER_LOCK = "/cluster/lock"
 CLUSTER_PASSWORD = "/cluster/password"
 ACCESS = "/access"
 LOGIN = "/login"
+LOGIN_LINKS = "/login/links"
 TOKENS = "/tokens"
 TOKEN = "/tokens/{name}"
 SHARED = "/share/{token}/{name}"
@@ -106,6 +107,9 @@ STALE = "X-AriaCluster-Stale"
 
 CLIENT = "X-AriaCluster-Client"
 """Name of the client, such as `web` or `cli@laptop`. The history shows it with its address."""
+
+WEB_LOGIN_LINK = "/owner"
+"""The page of the web app that takes a link from `LOGIN_LINKS`."""
 
 OWNER_TOKEN = "X-AriaCluster-Owner"
 """Proves that a request comes from the node's own user on its machine; see `client.local_nodes`. A program that acts for

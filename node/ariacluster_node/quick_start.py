@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import NoReturn
 
 from ariacluster.cli.command_groups import LazyCommand
-from ariacluster.cli.commands import up_ui_doctor
+from ariacluster.cli.commands import up_doctor
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import TEMPORARY_NODE
@@ -47,7 +47,7 @@ class Failed(Exception):
 
 def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the arguments for the node, and those for `ariacluster add`. An option that both have goes to the node."""
-    options = LazyCommand("up", module="up_ui_doctor").command.params
+    options = LazyCommand("up", module="up_doctor").command.params
     is_flag = {name: getattr(one, "is_flag", False) for one in options for name in (*one.opts, *one.secondary_opts)}
     for_node: list[str] = []
     for_add: list[str] = []
@@ -131,7 +131,7 @@ async def _add_command(node: RunningNode, for_add: Sequence[str]) -> list[str]:
 
 
 def _command(*arguments: str) -> list[str]:
-    return [up_ui_doctor.find("ariacluster") or "ariacluster", *arguments]
+    return [up_doctor.find("ariacluster") or "ariacluster", *arguments]
 
 
 def _replace_process(command: list[str]) -> NoReturn:

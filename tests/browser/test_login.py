@@ -1,6 +1,5 @@
 """The owner locks a real node in the browser, and uses everything that a locked cluster offers."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -8,9 +7,9 @@ import pytest
 from playwright.async_api import Page, expect
 
 from ariacluster.client.client import NodeClient
-from ariacluster.protocol.access import ownership_proof
 from tests.support import ports
 from tests.support.browser import Watched, chromium, visiting
+from tests.support.cli import ariacluster
 from tests.support.nodes import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), pytest.mark.own_access]
@@ -60,13 +59,20 @@ async def copy(page: Page, button: str) -> str:
     return str(await page.evaluate("navigator.clipboard.readText()"))
 
 
+async def open_link(page: Page, node: Node) -> None:
+    link = (await ariacluster("ui", url=node.address)).out.strip()
+    await page.goto(link)
+    await expect(page.get_by_text("You are logged in as the owner.")).to_be_visible()
+    assert "#" not in page.url
+
+
 async def lock(owner: Watched, node: Node) -> None:
     page = await owner.open("/settings")
     await click(page, "Lock the cluster")
-    await shows(owner, "Prove that you are the owner")
-    token = await asyncio.to_thread((node.data / "owner-token").read_text)
-    await page.get_by_label("Proof of ownership").fill(ownership_proof(token))
-    await click(page, "Continue")
+    await shows(owner, "This needs the owner")
+    await open_link(page, node)
+    await page.get_by_role("link", name="Settings").click()
+    await click(page, "Lock the cluster")
     await shows(owner, "Check the machines")
     await expect(page.get_by_role("listitem")).to_contain_text("nas")
     await page.get_by_label("All of these are mine").check()

@@ -1,4 +1,4 @@
-"""The forms with a password: login, logout, change of password, and locking. They are plain HTML, for password managers."""
+"""The forms that log in and out, change the password, and lock. They are plain HTML, for password managers."""
 
 import re
 from collections.abc import Awaitable
@@ -18,8 +18,9 @@ from ariacluster.domain.errors import (
     Unauthorized,
     UnknownOutcome,
 )
-from ariacluster.protocol.access import AccessChangeResource
+from ariacluster.protocol.access import AccessChangeResource, SessionResource
 from ariacluster.protocol.host_check import is_https
+from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.logins import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
 from ariacluster_ui.plain_pages import render
@@ -39,7 +40,8 @@ class LoginForms:
         self._logins = logins
 
     def add_routes(self) -> None:
-        for path, handler in ((LOGIN, self._login), (PASSWORD, self._password), (LOCK, self._lock)):
+        handlers = {LOGIN: self._login, WEB_LOGIN_LINK: self._open_link, PASSWORD: self._password, LOCK: self._lock}
+        for path, handler in handlers.items():
             app.add_api_route(path, handler, methods=["GET", "POST"])
         app.add_api_route(LOGOUT, self._logout, methods=["POST"])
 
@@ -53,10 +55,23 @@ class LoginForms:
                 await self._logins.check(request)
                 return RedirectResponse(target, 303)
             if request.method == "POST":
-                return await self._log_in(request, form.get("password", ""), RedirectResponse(target, 303))
+                session = await self._store.login(form.get("password", ""))
+                return await self._with_cookie(request, session, RedirectResponse(target, 303))
         except AriaClusterError as error:
             return render(request, "login", error.status, target=target, error=translate(error.message))
         return render(request, "login", target=target)
+
+    async def _open_link(self, request: Request) -> Response:
+        """Take a link of `ariacluster ui`. Its code is in the fragment, so the page has to post it."""
+        if request.method == "GET":
+            return render(request, "link")
+        try:
+            session = await self._store.login_with_link((await _read_form(request)).get("code", ""))
+        except AriaClusterError as error:
+            return render(request, "link", error.status, error=translate(error.message))
+        # The new cookie replaces the old one, and logging out would then miss the tabs of the old one.
+        await self._logins.log_out(request)
+        return await self._with_cookie(request, session, RedirectResponse("/?owner", 303))
 
     async def _logout(self, request: Request) -> Response:
         await self._logins.log_out(request)
@@ -69,7 +84,7 @@ class LoginForms:
         return response
 
     async def _password(self, request: Request) -> Response:
-        if not credential.get():
+        if not self._logins.is_locked:
             return RedirectResponse(LOCK, 303)
         if request.method == "GET":
             return render(request, "password")
@@ -82,35 +97,30 @@ class LoginForms:
             return render(request, "password", error.status, error=translate(error.message))
 
     async def _lock(self, request: Request) -> Response:
-        if credential.get():
+        if self._logins.is_locked:
             return RedirectResponse(SETTINGS, 303)
-        if request.method == "GET":
-            return self._owner_page(request)
+        if not credential.get():
+            return self._owner_page(request, 200 if request.method == "GET" else 403)
         try:
-            form = await _read_form(request)
-            token = form.get("owner_token", "").strip()
-            if not (await self._store.access(token)).owner:
-                raise Forbidden("account.not_owner")
-            return await self._lock_as_owner(request, form, token)
+            return await self._lock_as_owner(request, await _read_form(request))
         except Unauthorized:  # the cluster has been locked meanwhile
             return RedirectResponse(LOGIN, 303)
         except AriaClusterError as error:
-            return self._owner_page(request, error.status, translate(error.message))
+            return render(request, "lock", error.status, error=translate(error.message))
 
-    def _owner_page(self, request: Request, status: int = 200, error: str = "") -> Response:
-        node = self._store.status.node.name if self._store.status else request.url.hostname
-        return render(request, "owner", status, node=node, is_https=_is_https(request), error=error)
+    def _owner_page(self, request: Request, status: int) -> Response:
+        return render(request, "owner", status, node=self._store.node_name)
 
-    async def _lock_as_owner(self, request: Request, form: dict[str, str], token: str) -> Response:
-        """Show the members, or lock the cluster if the form confirms them. `token` comes from the visitor."""
-        owner, status, reason = self._store.client.with_token(token), 200, ""
-        if "confirm" in form:
+    async def _lock_as_owner(self, request: Request, form: dict[str, str]) -> Response:
+        """Show the members, or lock the cluster if the form confirms them."""
+        owner, status, reason = self._store.client, 200, ""
+        if request.method == "POST" and "confirm" in form:
             try:
                 password = _new_password(form)
                 return await self._set_password(request, password, owner.lock(password, form["confirm"]))
             except AriaClusterError as error:
                 status, reason = error.status, translate(error.message)
-        return render(request, "lock", status, plan=await owner.lock_plan(), owner_token=token, error=reason)
+        return render(request, "lock", status, plan=await owner.lock_plan(), is_https=_is_https(request), error=reason)
 
     async def _set_password(self, request: Request, password: str, change: Awaitable[AccessChangeResource]) -> Response:
         """Await the change, end the tabs from before it, and log the visitor in. Raises its error, unless it was saved."""
@@ -128,12 +138,14 @@ class LoginForms:
             else RedirectResponse(f"{SETTINGS}?saved=password", 303)
         )
         with suppress(AriaClusterError):  # the password is set, so the old form must not come back
-            await self._log_in(request, password, response)
+            await self._with_cookie(request, await self._store.login(password), response)
         return response
 
-    async def _log_in(self, request: Request, password: str, response: Response) -> Response:
+    async def _with_cookie(self, request: Request, login: SessionResource, response: Response) -> Response:
         """Return the response with the cookie of a new session."""
-        login, secure = await self._store.login(password), _is_https(request)
+        with suppress(AriaClusterError):
+            await self._logins.check(request)  # the cookie's name changes with the lock
+        secure = _is_https(request)
         name = self._logins.cookie_name_for(request)
         max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
         response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)

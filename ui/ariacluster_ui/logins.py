@@ -1,4 +1,4 @@
-"""The login of a locked cluster: the node checks the credential of every request, and open ones end with their login.
+"""Logins and owners: the node checks the credential of every request, and open ones end with their login.
 
 The web app decides nothing itself. A visitor's actions reach the node with the visitor's own credential (`store.credential`),
 so this module has to protect only what all tabs share: the state of the cluster, uploads, and the web app's memory.
@@ -15,7 +15,9 @@ from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, Unauthorized
+from ariacluster.protocol.access import AccessResource
 from ariacluster.protocol.host_check import is_https
+from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui import assets
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.plain_pages import prefix_of, refuse, render
@@ -28,6 +30,8 @@ PUBLIC = frozenset(
     {
         ("POST", LOGIN),
         ("POST", LOGOUT),
+        ("POST", WEB_LOGIN_LINK),
+        ("GET", WEB_LOGIN_LINK),
         ("GET", LOGIN),
         ("GET", "/healthz"),
         ("GET", "/favicon.ico"),
@@ -55,23 +59,25 @@ class Logins:
         self._logged_out: deque[str] = deque(maxlen=MAX_LOGGED_OUT)
         self._rechecks = 0
         self.cookie_name = ""
-        """Has the cluster's id, because cookies ignore ports. It is known after the first `check`."""
+        """It is known after the first `check`."""
+        self.is_locked = False
+        """As of the last `check`."""
         store.on_access_change = self.recheck
 
     async def check(self, request: HTTPConnection) -> str:
-        """Return the request's valid credential; empty if the cluster is open.
+        """Return the request's valid credential; empty in an open cluster, unless the visitor is an owner.
 
         Raises `Unauthorized`, `Forbidden` for a token of a smaller scope, and other errors if the node doesn't answer.
         """
         while True:
             rechecks, given = self._rechecks, self._credential_of(request)
             access = await self._store.access(given)
-            self.cookie_name = f"ariacluster_login_{quote(access.cluster_id, safe='')}"
+            self.cookie_name, self.is_locked = _cookie_name(access), access.locked
             # The answer is outdated if a login has ended while we waited, or if we have read another cluster's cookie.
             if (rechecks, given) == (self._rechecks, self._credential_of(request)):
                 break
         if not access.locked:
-            return ""
+            return given if access.owner else ""
         if access.scope != "admin":
             raise (Forbidden if access.scope else Unauthorized)("account.required")
         return given
@@ -96,7 +102,7 @@ class Logins:
         for given in self._in_use():
             try:
                 access = await self._store.access(given)
-                is_valid = access.scope == "admin" if access.locked else not given
+                is_valid = access.scope == "admin" if access.locked else access.owner or not given
             except AriaClusterError:
                 is_valid = False
             if not is_valid:
@@ -172,6 +178,14 @@ class LoginMiddleware:
             return
         if not has_answered:
             await _refusal(request, Unauthorized("account.required"), self._store)(scope, receive, send)
+
+
+def _cookie_name(access: AccessResource) -> str:
+    """Return a name with the id of where the cookie is valid, because cookies ignore ports. A login holds in the whole cluster,
+    but an owner's proof only at one node, which may not have a cluster yet."""
+    if access.locked and access.cluster_id:
+        return f"ariacluster_login_{quote(access.cluster_id, safe='')}"
+    return f"ariacluster_owner_{quote(access.node.id, safe='')}"
 
 
 def _refusal(request: HTTPConnection, error: AriaClusterError, store: Store) -> ASGIApp:

@@ -58,8 +58,8 @@ MAX_STREAM_DELAY_S = 3.0
 SPEEDS_INTERVAL_S = 2.0
 
 credential: ContextVar[str] = ContextVar("credential", default="")
-"""The session or token of the visitor whose request or event is being handled; empty in an open cluster. Tasks and timers that
-it starts inherit it."""
+"""The session or token of the visitor whose request or event is being handled. Tasks and timers that it starts inherit it.
+The node has confirmed that it may administer the cluster. It is empty in an open cluster, unless the visitor is an owner."""
 
 
 class Stream(Protocol):
@@ -112,6 +112,8 @@ class Store:
         self._access_checked_at = 0.0
         self.on_access_change: Callable[[], Awaitable[None]] | None = None
         """Awaited when a login may have ended, before the store takes in anything newer."""
+        self.node_name = ""
+        """Known after the first call of `access`, also if the node has no cluster and therefore no `status`."""
         self.connected = False
         self.error = ""
         self.last_event: float | None = None
@@ -197,15 +199,22 @@ class Store:
                 self._total_check_limit,
             ):
                 await self._clients_ready.wait()
-                return await self._access_clients[self.url].with_token(given).access()
+                access = await self._access_clients[self.url].with_token(given).access()
         except (NotReached, TimeoutError):  # the text of `NotReached` has the node's URL, which is not for strangers
             raise Unavailable("connection.node") from None
+        self.node_name = access.node.name
+        return access
 
     async def login(self, password: str) -> SessionResource:
         """Return a new session. A wrong password counts against the visitor. Raises like `NodeClient.login`."""
         visitor = quotas.visitor.get()
         async with self._login_limit.slot_for(visitor):
             return await self._own_clients[self.url].login(password, visitor=visitor)
+
+    async def login_with_link(self, code: str) -> SessionResource:
+        """Use up a link of `ariacluster ui`. Raises `Unauthorized`."""
+        async with self._login_limit.slot_for(quotas.visitor.get()):
+            return await self._clients[self.url].login_with_link(code)
 
     async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
         """Set the password. A wrong `old_password` counts against the visitor. Raises like `login`."""

@@ -15,7 +15,7 @@ import typer
 
 from ariacluster import node_settings
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands.up_ui_doctor import find
+from ariacluster.cli.commands.up_doctor import find
 from ariacluster.cli.node_options import SECTIONS, given_settings, with_node_options
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.node_settings import PATHS, Settings

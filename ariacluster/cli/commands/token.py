@@ -1,7 +1,5 @@
 """`token`: the tokens with which programs use a locked cluster."""
 
-import asyncio
-import os
 from typing import Annotated
 
 import typer
@@ -12,10 +10,7 @@ from ariacluster.cli.commands.cluster_lock import show_change
 from ariacluster.cli.commands.completion import complete_tokens
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Column, table
-from ariacluster.client import local_nodes
-from ariacluster.client.address import TOKEN_VARIABLE, locate
-from ariacluster.domain.errors import NotFound
-from ariacluster.protocol.access import ownership_proof
+from ariacluster.client.address import TOKEN_VARIABLE
 
 
 def add_to(app: typer.Typer) -> None:
@@ -26,7 +21,6 @@ def add_to(app: typer.Typer) -> None:
     command(tokens, "list", examples=["ariacluster token list"])(list_tokens)
     command(tokens, "ls", examples=["ariacluster token ls"], hidden=True)(list_tokens)
     command(tokens, "revoke", examples=["ariacluster token revoke sonarr"])(revoke)
-    command(tokens, "owner", examples=["ariacluster token owner"])(owner)
 
 
 async def create(
@@ -76,22 +70,3 @@ async def revoke(
     async with invocation.client() as client:
         change = await client.revoke_token(name)
     show_change(invocation.output, change, f"The token {name} is revoked.", until_then="accepts the token")
-
-
-async def owner(invocation: Invocation) -> None:
-    """Print a proof that you own the node on this machine. Its web app asks for it before it locks the cluster.
-
-    It works only at this node, until the node restarts, and allows nothing while the cluster is locked.
-    """
-    url = locate(invocation.url_option, os.environ)
-    _, token = await asyncio.to_thread(local_nodes.owner_access, url)
-    if not token:
-        raise NotFound(
-            f"No node of yours runs at {url}. Run this on the node's machine, as the user who runs the node, or with sudo "
-            "for the system service. If the node has its own data folder, set ARIACLUSTER_DATA, so that DATA/owner-token "
-            "is found."
-        )
-    if invocation.output.for_people:
-        invocation.output.sentence(Text(ownership_proof(token)))
-    else:
-        invocation.output.document({"token": ownership_proof(token)})

@@ -2,10 +2,11 @@
 
 from aiohttp import web
 
-from ariacluster.domain.errors import Conflict, NotFound, TooManyGuesses, Unauthorized
+from ariacluster.domain.errors import Conflict, Forbidden, NotFound, TooManyGuesses, Unauthorized
 from ariacluster.protocol import access
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.resources import NamedId
+from ariacluster.time_zones import to_datetime
 from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.peers import require_member
 from ariacluster_node.api.request_parsing import check_query, parse_body
@@ -49,7 +50,7 @@ async def show_access(request: web.Request) -> web.Response:
 @routes.operation(
     "post",
     paths.LOGIN,
-    "Exchange the password for a session",
+    "Exchange the password or a one-time link for a session",
     access.SessionResource,
     body=access.LoginRequest,
     example={"password": EXAMPLE_PASSWORD},
@@ -59,8 +60,34 @@ async def show_access(request: web.Request) -> web.Response:
 )
 async def login(request: web.Request) -> web.Response:
     body = await parse_body(request, access.LoginRequest, max_bytes=MAX_LOGIN_BYTES)
-    session = await request.app[SERVICES].lock.login(body.password, _address_of(request, body.visitor))
+    services = request.app[SERVICES]
+    if body.link_code is None:
+        session = await services.lock.login(body.password, _address_of(request, body.visitor))
+    else:
+        session = services.authenticator.log_in_with_link(body.link_code)
     return json_response(session, headers=NO_STORE)
+
+
+@routes.operation(
+    "post",
+    paths.LOGIN_LINKS,
+    "Create a one-time link to the web app (owner token only)",
+    access.LoginLinkResource,
+    errors=(Conflict,),
+    local=True,
+)
+async def create_login_link(request: web.Request) -> web.Response:
+    # A browser's proof is not enough, or it could renew itself for ever.
+    if not principal_of(request).is_owner:
+        raise Forbidden("auth.owner_needed")
+    services = request.app[SERVICES]
+    member = services.local_node.member
+    if not member.ui_url:
+        raise Conflict("auth.no_web_app", node=member.name)
+    code = services.authenticator.create_link_code()
+    # Browsers send the part after `#` to no server, so it gets into no log and no `Referer`, and a preview can't use it up.
+    url = f"{member.ui_url}{paths.WEB_LOGIN_LINK}#{code.text}"
+    return json_response(access.LoginLinkResource(url=url, expires_at=to_datetime(code.expires_at)), headers=NO_STORE)
 
 
 @routes.operation(

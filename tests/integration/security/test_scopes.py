@@ -20,7 +20,6 @@ import pytest_asyncio
 
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol import routes
-from ariacluster.protocol.access import ownership_proof
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.doctor.other_nodes import NodeApi
 from tests.support import ports, processes
@@ -213,8 +212,8 @@ async def test_every_rpc_method_needs_its_scope(locked: Locked, caller: str) -> 
 
 async def test_command_line_needs_nothing_on_the_machine_and_a_token_elsewhere(locked: Locked, tmp_path: Path) -> None:
     run, elsewhere = partial(ariacluster, url=f"localhost:{locked.node.port}"), {"XDG_RUNTIME_DIR": str(tmp_path)}
-    proof = await run("token", "owner", environ=elsewhere | {"ARIACLUSTER_DATA": str(locked.node.data)})
-    assert proof.out == f"{ownership_proof(locked.node.token)}\n"
+    found = await run("token", "list", environ=elsewhere | {"ARIACLUSTER_DATA": str(locked.node.data)})
+    assert found.code == 0, found.err
     assert (locked.node.data / "owner-token").stat().st_mode & 0o777 == 0o600
     async with origin.serving() as server:
         added = await run("add", "--watch", server.url("/bytes/1000/film"))

@@ -30,7 +30,7 @@ SOCKET = "/_nicegui_ws/socket.io/?EIO=4&transport="
 BROWSER = {"Accept": "text/html"}
 
 PUBLIC = {
-    "GET /healthz", "GET /login", "POST /logout", "GET /favicon.ico", "GET /manifest.webmanifest",
+    "GET /healthz", "GET /login", "POST /logout", "GET /owner", "POST /owner", "GET /favicon.ico", "GET /manifest.webmanifest",
     f"GET {assets.STYLE_URL}",
 }  # fmt: skip
 
@@ -60,6 +60,9 @@ class Site(NamedTuple):
 
     async def log_in(self) -> Headers:
         return cookie_of(await self.call("POST /login", password=PASSWORD))
+
+    async def link_code(self) -> str:
+        return URL((await self.owner.create_login_link()).url).fragment
 
     async def lock(self) -> None:
         await self.owner.lock(PASSWORD, (await self.owner.lock_plan()).confirm)
@@ -233,11 +236,36 @@ async def test_visitor_cannot_lock_or_set_a_password_without_proof(site: Site) -
     await site.log_in()
     await site.owner.unlock()
     confirm = (await site.owner.lock_plan()).confirm
-    for token in ("", "0" * 64, "ä\r\n"):
-        assert (await site.call("POST /lock", owner_token=token, confirm=confirm, **new)).status == 403
+    name = f"ariacluster_owner_{(await site.owner.access()).node.id}"
+    for headers in ({}, bearer("0" * 32), {"Cookie": f"{name}={'0' * 32}"}, {"X-Forwarded-For": "127.0.0.1"}):
+        assert (await site.call("POST /lock", headers, confirm=confirm, **new)).status == 403
     await site.call("POST /password", **new)
     assert not (await site.owner.access()).locked
     await site.lock()
+
+
+async def test_link_logs_in_once_and_only_from_its_own_page(site: Site) -> None:
+    code = await site.link_code()
+    for preview in (f"GET /owner?code={code}", f"HEAD /owner?code={code}"):
+        assert "Set-Cookie" not in (await site.call(preview)).headers
+    for website in ("http://evil.example", "http://127.0.0.1:9", "null"):
+        assert (await site.call("POST /owner", {"Origin": website}, code=code)).status == 403
+    login = cookie_of(await site.call("POST /owner", code=code))
+    assert (await site.call("POST /owner", code=code)).status == 401
+    assert (await site.call("POST /owner", login, code=code)).status == 401
+    assert (await site.call("GET /ui/state", login)).status == 200
+
+
+async def test_cookie_that_has_locked_the_cluster_is_useless_afterwards(site: Site) -> None:
+    await site.owner.unlock()
+    overheard = cookie_of(await site.call("POST /owner", code=await site.link_code()))
+    form = {"confirm": (await site.owner.lock_plan()).confirm, "password": PASSWORD, "repeated": PASSWORD}
+    assert (await site.call("POST /lock", {**overheard, "Origin": "http://evil.example"}, **form)).status == 403
+    login = cookie_of(await site.call("POST /lock", overheard, **form))
+    assert (await site.call("GET /ui/state", login)).status == 200
+    proof, login_name = overheard["Cookie"].partition("=")[2], login["Cookie"].partition("=")[0]
+    for headers in (overheard, bearer(proof), {"Cookie": f"{login_name}={proof}"}):
+        assert (await site.call("GET /ui/state", headers)).status == 401
 
 
 async def test_web_app_on_another_machine_needs_a_token(site: Site, tmp_path: Path) -> None:

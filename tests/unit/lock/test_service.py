@@ -15,7 +15,6 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import TOKEN_NEEDED, Disconnected, check_refusal
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
-from ariacluster.protocol.access import ownership_proof
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
 from ariacluster_node.lock import service
 from ariacluster_node.lock.authentication import SESSION_LIFETIME_S
@@ -23,7 +22,7 @@ from ariacluster_node.lock.password_guesses import FREE_GUESSES
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until
-from tests.support.locked import PASSWORD
+from tests.support.locked import PASSWORD, proof_of_ownership
 
 pytestmark = pytest.mark.medium
 
@@ -51,18 +50,6 @@ async def test_stranger_can_neither_lock_nor_keep_a_token(client: NodeClient, ow
         await client.lock(PASSWORD, (await owner.lock_plan()).confirm)
     with pytest.raises(Conflict):
         await client.create_token("planted")
-
-
-async def test_ownership_proof_locks_and_then_allows_nothing(owner: NodeClient) -> None:
-    visitor = owner.with_token(ownership_proof(owner.token))
-    headers = {"Authorization": f"Bearer {visitor.token}"}
-    async with aiohttp.ClientSession(headers=headers) as http, http.ws_connect(f"{owner.url}/events") as stream:
-        await lock(visitor)
-        async with asyncio.timeout(5):
-            async for _ in stream:
-                pass
-    access = await visitor.access()
-    assert (access.scope, access.owner) == (None, False)
 
 
 async def test_watch_says_that_failover_needs_a_token_and_waits(
@@ -112,8 +99,9 @@ async def test_node_that_missed_the_lock_commits_no_write_of_a_stranger(
 ) -> None:
     late = site.apis["gamma"]
     monkeypatch.setattr(late.node.local_node, "_enforce", lambda _: None)
+    proof = proof_of_ownership(late.node.services.authenticator)
     await lock(owner)
-    for token in ("", late.node.services.owner_token):  # its web app sends the second one for every visitor
+    for token in ("", proof):
         async with NodeClient(late.url, token=token) as stranger:
             assert not (await stranger.access()).locked
             with pytest.raises(Unauthorized):

@@ -183,7 +183,7 @@ def sentences(path: Path) -> set[str]:
 )
 def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     """`main.py` is a command line program, and its texts are English like those of the others."""
-    allowed = {"Aria Cluster", "remove downloads", "stop watching", "unknown language\n"}
+    allowed = {"Aria Cluster", "ariacluster ui", "remove downloads", "stop watching", "unknown language\n"}
     markup = {text for text in sentences(path) if "<" in text or "(() =>" in text or "window." in text}
     start_errors = {text for text in sentences(path) if "NiceGUI" in text or "pip install" in text}
     assert sentences(path) - allowed - markup - start_errors == set()

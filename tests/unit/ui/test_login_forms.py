@@ -4,29 +4,28 @@ import pytest
 from starlette.requests import Request
 
 from ariacluster.client.client import NodeClient
-from ariacluster.protocol.access import ownership_proof
 from ariacluster_node.lock import service
 from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.logins import Logins
 from ariacluster_ui.push import Publisher
-from ariacluster_ui.store import Store
+from ariacluster_ui.store import Store, credential
 from tests.support.fakes.served_site import served_site
-from tests.support.locked import PASSWORD
+from tests.support.locked import PASSWORD, proof_of_ownership
 
 
 async def test_unconfirmed_lock_logs_in_and_names_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "CONFIRM_TIMEOUT_S", 0.3)
     async with served_site("alpha", "beta", "gamma", scheduling=False) as site:
         api = site.apis["alpha"]
-        store, proof = Store([api.url]), ownership_proof(api.node.services.owner_token)
+        store, proof = Store([api.url]), proof_of_ownership(api.node.services.authenticator)
         plan = await NodeClient(api.url, token=proof).lock_plan()
         site.peers.unreachable.add(site.nodes["gamma"].api_address)
         logins = Logins(store, Publisher(store))
-        logins.cookie_name = "login"
+        store._clients_ready.set()
+        credential.set(proof)
         response = await LoginForms(store, logins)._lock_as_owner(
-            Request({"type": "http", "scheme": "http", "headers": []}),
+            Request({"type": "http", "method": "POST", "scheme": "http", "headers": []}),
             {"password": PASSWORD, "repeated": PASSWORD, "confirm": plan.confirm},
-            proof,
         )
     assert "Set-Cookie" in response.headers
     assert b"not confirmed by gamma" in bytes(response.body)

@@ -1,4 +1,4 @@
-"""Actions on a locked cluster: create and revoke tokens, and unlock it."""
+"""Actions on a locked cluster: create and revoke tokens, and unlock it. The dialog for actions that need the owner."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, get_args
@@ -10,6 +10,8 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 
 SCOPES = get_args(Scope)
+
+OWNER_COMMAND = "ariacluster ui"
 
 
 class AccessActions:
@@ -49,6 +51,18 @@ class AccessActions:
 
         heading, text = t("account.unlock_title"), t("account.unlock_text")
         open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True)
+
+
+def require_owner(layout: Layout) -> bool:
+    """Return whether the node will trust this tab with an owner's action. If not, open a dialog that says how to get there.
+
+    In a locked cluster, every tab has logged in, which is enough. The node checks each action itself.
+    """
+    if layout.tab.credential:
+        return True
+    fields = [copy_field("command", t("add_machine.copy"), OWNER_COMMAND)]
+    open_dialog(t("owner.title"), t("owner.text", node=layout.store.node_name), fields=fields)
+    return False
 
 
 def open_token_dialog(layout: Layout, on_created: Callable[[], Awaitable[None]], suggested_name: str = "") -> None:

@@ -45,7 +45,8 @@ class NodeActions:
         with self._layout.showing_errors():
             invitation = await self._layout.store.client.invite()
             fields = [copy_field("command", t("add_machine.copy"), invitation.command)]
-            warnings = [t("add_machine.secret")] if self._layout.tab.credential else []
+            status = self._layout.store.status
+            warnings = [] if status and status.cluster.mode == "open" else [t("add_machine.secret")]
             open_dialog(t("add_machine.title"), t("add_machine.text"), fields=fields, warnings=warnings)
 
     async def drain(self, node: NodeResource) -> None:

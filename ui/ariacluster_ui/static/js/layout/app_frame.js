@@ -7,7 +7,9 @@ import {
   logOut,
   navigate,
   onMessage,
+  queryParams,
   route,
+  setQuery,
   setTheme,
   showToast,
   state,
@@ -50,6 +52,10 @@ export default {
     document.documentElement.lang = language; // Quasar has set its own
     document.dir = t("language.direction");
     onMessage("slow_mode", (choice) => showToast({ text: slowModeText(choice) }));
+    if (queryParams().has("owner")) {
+      showToast({ text: t("owner.welcome"), tone: "ok" });
+      setQuery({ owner: null });
+    }
     addEventListener("keydown", this.onKey);
     document.addEventListener("visibilitychange", this.reportVisibility);
     if (document.hidden) this.reportVisibility();

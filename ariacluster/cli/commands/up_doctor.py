@@ -1,4 +1,4 @@
-"""`up`, `ui` and `doctor`: each replaces this process with another program, which this package must not import."""
+"""`up` and `doctor`: each replaces this process with another program, which this package must not import."""
 
 import importlib.util
 import os
@@ -39,12 +39,9 @@ class CheckedCommand(CommandWithSections):
 
 def add_to(app: typer.Typer) -> None:
     app.command(cls=CheckedCommand, epilog=example_text(["ariacluster up --tag place=attic"]))(up)
-    for run, owner, example in (
-        (ui, "web app", "ariacluster ui --url http://nas:8000"),
-        (doctor, "node", "sudo ariacluster doctor --config /etc/ariacluster/node.toml"),
-    ):
-        options, epilog = f"[OPTIONS of the {owner}]", example_text([example])
-        app.command(cls=PassThroughCommand, add_help_option=False, options_metavar=options, epilog=epilog)(run)
+    options = "[OPTIONS of the node]"
+    epilog = example_text(["sudo ariacluster doctor --config /etc/ariacluster/node.toml"])
+    app.command(cls=PassThroughCommand, add_help_option=False, options_metavar=options, epilog=epilog)(doctor)
 
 
 @with_node_options()
@@ -55,15 +52,6 @@ def up(ctx: typer.Context, config: ConfigOption = None, **_options: Any) -> None
     `ui_port = 9000` in the settings file, or set ARIACLUSTER_UI_PORT.
     """
     _execute(ctx, [_require(ctx, NODE_PROGRAM)])
-
-
-def ui(ctx: typer.Context) -> None:
-    """Open the cluster in the browser.
-
-    Only needed on machines without a node: a node serves its own web app. `ariacluster ui --help` lists the options.
-    """
-    url = invocation_of(ctx).url_option
-    _execute(ctx, [_require(ctx, "ariacluster-ui"), *([] if url is None else ["--url", url])])
 
 
 def doctor(ctx: typer.Context) -> None:
