@@ -1,4 +1,4 @@
-"""Attacks that need several hosts: taking all connections, and leading a node to the services of its own machine.
+"""Attacks that need several hosts: taking all connections, posing as members, and leading a node to its own machine.
 
 `integration/security/test_attacks.py` has those on a single node.
 """
@@ -8,6 +8,7 @@ import contextlib
 import json
 import sys
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -16,13 +17,15 @@ from aiohttp import web
 
 from ariacluster.protocol import routes
 from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.system.node_info import NodeInfo
 from tests.support.peer_http import trusting
 
-from . import available
+from . import available, impostor
 from .host import Host
 from .lab import Lab
+from .test_voters import fall_asleep, has_only_vote, wake_up
 
 pytestmark = [pytest.mark.integration, available.needed]
 
@@ -174,6 +177,59 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
             await lab.until(has_asked_twice, "it has tried all nodes that it knows", within=60)
             _, known = await stranger.call("POST", routes.PEER_NODES, reports[0], of=alone)
             assert (seen_by_one, [one["node_id"] for one in known[1:]]) == ([], [reports[0]["node_id"]])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("correct horse battery")
+    async with Lab(hosts=3) as lab:
+        nas, laptop, stranger = lab.hosts
+        await nas.start()
+        await lab.alive()
+        await laptop.start("--machine", "desktop")
+        await lab.alive()
+        cluster = await lab.one_cluster(within=40, members=2)
+        await has_only_vote(lab, nas)
+        members = {(await DataFolder(host.data).identity()).node_id: host.address for host in (nas, laptop)}
+        plan = json.dumps({"own": stranger.address, "cluster": cluster, "members": members})
+        attack = asyncio.create_task(stranger.exec(sys.executable, impostor.__file__, plan))
+
+        async def meet(what: str) -> None:
+            task = await nas.post("/tasks", {"url": f"http://192.0.2.1/{what.replace(' ', '-')}", "paused": True})
+
+            async def has_task() -> bool:
+                assert not attack.done(), attack.result().output
+                return await laptop.alive() and (await laptop.call("GET", f"/tasks/{task['id']}"))[0] == 200
+
+            await lab.until(has_task, f"they meet {what}", within=20)
+            for host in (nas, laptop):
+                saved = await DataFolder(host.data).membership()
+                assert saved and f"{stranger.address}:" not in str((saved.peers, saved.api_addresses))
+
+        try:
+            await fall_asleep(laptop)
+            lock = ["cluster", "lock", "--yes", "--password-file", str(tmp_path / "password")]
+            locked = await nas.exec(sys.executable, "-m", "ariacluster", *lock)
+            assert locked.code == 0, locked.output
+            await wake_up(laptop)
+            await meet("after the lock")
+            assert (await stranger.call("GET", "/tasks", of=laptop))[0] == 401
+
+            await fall_asleep(laptop)
+            subnet = nas.address.rpartition(".")[0]
+            await nas.readdress(f"{subnet}.221")
+            await wake_up(laptop)
+            await laptop.readdress(f"{subnet}.222")
+            await meet("at new addresses")
+
+            await laptop.stop()
+            await lab.multicast("off", nas)
+            await laptop.start("--machine", "desktop")
+            await meet("after a restart")
+        finally:
+            attack.cancel()
+            await asyncio.gather(attack, return_exceptions=True)
 
 
 async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:

@@ -83,10 +83,12 @@ async def exchange_nodes(request: web.Request) -> web.Response:
 
 @routes.get(paths.PEER_LOCATION)
 async def send_location(request: web.Request) -> web.Response:
-    """Answer a laptop that wants to know whether it is at home."""
+    """Answer a laptop that wants to know whether it is at home, or a member that is looking for this one."""
     require_member(request)
     address, port, *_ = request.get_extra_info("sockname") or ("", 0)
-    return json_response(peer_messages.Location(address, port, request.app[SERVICES].home_networks.private))
+    services = request.app[SERVICES]
+    location = peer_messages.Location(address, port, services.home_networks.private, services.local_node.announcement())
+    return json_response(location)
 
 
 @routes.get(paths.PEER_REPORTS)

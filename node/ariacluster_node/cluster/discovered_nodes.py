@@ -1,16 +1,17 @@
 """The nodes on this LAN, found with multicast or reported by other nodes.
 
 Multicast loses packets, and some networks block it. So nodes also exchange the nodes they know over their APIs: one contact is
-enough to find all others.
+enough to find all others. Anybody can send either, so they are hints; see `member_addresses.py`.
 """
 
 import asyncio
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.node_info import NodeInfo
@@ -27,9 +28,19 @@ MAX_NODES = 1000
 MAX_CONCURRENT = 8
 """Nodes that are contacted at a time."""
 
+MAX_HOSTS = 512
+"""Announced IP addresses that are kept for each member: more than a home network has, so a flood pushes none out."""
+
+MAX_REPORTED_ADDRESSES = 16
+"""Reported addresses of one node that are worth trying. A stranger can report any number."""
+
 
 class Discovery(Protocol):
     """Service discovery on the LAN."""
+
+    on_address: Callable[[str, str], None]
+    """Gets the node id and the IPv4 address of every announcement for an attached network. `nodes` has only the last
+    announcement of each node, which a stranger can replace or withdraw."""
 
     async def start(self, own: NodeInfo) -> None:
         """Announce this node and listen for others. Logs a warning if multicast does not work."""
@@ -73,6 +84,14 @@ class DiscoveredNodes:
         self._own_reports: dict[str, _Sighting] = {}  # sent by the nodes themselves
         self._announced: dict[str, _Sighting] = {}  # announcements, and when each was first seen
         self._refused_at: dict[str, float] = {}  # by API address
+        self._answers: dict[str, _Sighting] = {}
+        """By member: how it has described itself when this node asked it."""
+        self._hosts: dict[str, dict[str, float]] = {}
+        """By member: the IP addresses that were announced for it, and when; the oldest first."""
+        self.member_addresses: Callable[[], Mapping[str, str]] = dict
+        """Returns the last known API address of each other member, by id."""
+        if discovery is not None:
+            discovery.on_address = self._note_host
         self.only: Container[str] | None = None
         """API addresses of the only nodes that a private node considers and talks to; None for all."""
 
@@ -102,7 +121,9 @@ class DiscoveredNodes:
     def all_nodes(self, is_at: Callable[[str], bool] = lambda _: True) -> list[NodeInfo]:
         """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
         network failure, multicast can be outdated for a minute. `is_at` selects the API addresses beforehand, so that
-        the last announcement of a laptop that has become private doesn't hide its new address."""
+        the last announcement of a laptop that has become private doesn't hide its new address.
+
+        A member that has answered at its known address is described by that answer, whatever others say about it."""
         since = self._clock.monotonic() - EXPIRE_S
         self._reported = {key: report for key, report in self._reported.items() if report.at > since}
         self._own_reports = {node: report for node, report in self._own_reports.items() if report.at > since}
@@ -114,6 +135,10 @@ class DiscoveredNodes:
             # A report from another address may come from a copy of the node, so it doesn't replace the announcement.
             is_newer = own.at > announced.at and own.node.api_address == announced.node.api_address
             known[node] = own.node if is_newer else announced.node
+        for node, api_address in self.member_addresses().items():
+            answer = self._answers.get(node)
+            if answer and answer.at > since and answer.node.api_address == api_address and is_at(api_address):
+                known[node] = answer.node
         known.pop(self._announcement().node_id, None)
         return [known[node] for node in sorted(known)]
 
@@ -127,8 +152,40 @@ class DiscoveredNodes:
         return self._announced
 
     def addresses_of(self, node: str) -> list[str]:
-        """Return the reported API addresses of `node`, which can be this one."""
-        return [report.api_address for report, _ in self._reported.values() if report.node_id == node]
+        """Return the API addresses that were last reported for `node`, which can be this one."""
+        since = self._clock.monotonic() - EXPIRE_S
+        reports = [report for report, at in self._reported.values() if report.node_id == node and at > since]
+        return [report.api_address for report in reports[-MAX_REPORTED_ADDRESSES:]]
+
+    def hints_for(self, member: str) -> list[str]:
+        """Return the API addresses at which a member is said to be, in whatever cluster."""
+        announced = self._read_announcements().get(member)
+        hints = [announced.node.api_address] if announced else []
+        hints += self.addresses_of(member)
+        if last_address := self.member_addresses().get(member):
+            # A machine keeps its port when it gets a new address, and a stranger may have announced any other.
+            port, since = int(last_address.rpartition(":")[2]), self._clock.monotonic() - EXPIRE_S
+            hints += [host_port(host, port) for host, at in self._hosts.get(member, {}).items() if at > since]
+        return hints
+
+    def _note_host(self, node: str, host: str) -> None:
+        if node in self.member_addresses():
+            hosts = self._hosts.setdefault(node, {})
+            hosts.pop(host, None)
+            hosts[host] = self._clock.monotonic()
+            if len(hosts) > MAX_HOSTS:
+                del hosts[next(iter(hosts))]
+
+    async def locate_member(self, api_address: str) -> NodeInfo | None:
+        """Return the member whose certificate answers at this address, if any; see `PeerClient.locate_member`."""
+        if not self._is_considered(api_address):
+            return None
+        try:
+            member = await self._peer_client.locate_member(api_address)
+        except AriaClusterError:
+            return None
+        self._answers[member.node_id] = _Sighting(member, self._clock.monotonic())
+        return member
 
     def query(self) -> None:
         """Query the LAN."""
@@ -166,7 +223,11 @@ class DiscoveredNodes:
                     return None
             for number, node in enumerate(known):
                 self.add(node, itself=number == 0)
-            return known[0] if known else None
+            if not known:
+                return None
+            if self.member_addresses().get(known[0].node_id) == api_address:
+                self._answers[known[0].node_id] = _Sighting(known[0], self._clock.monotonic())
+            return known[0]
 
         answers = await asyncio.gather(*map(exchange_with, filter(self._is_considered, dict.fromkeys(api_addresses))))
         return [node for node in answers if node is not None]

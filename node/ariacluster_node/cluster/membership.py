@@ -13,6 +13,7 @@ from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
 from ariacluster.domain.member import MachineKind, Member, host_port
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.member_addresses import MemberAddresses
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Register, SetLock
 from ariacluster_node.state.replica import Replica
@@ -27,6 +28,9 @@ log = structlog.get_logger()
 
 POLL_INTERVAL_S = 1.0
 """Seconds between checks of the nodes on the LAN."""
+
+SEARCH_INTERVAL_S = 2.0
+"""Seconds between searches for missing members. Raft dials them as often."""
 
 ADDRESS_INTERVAL_S = 5.0
 """Seconds between checks of this machine's address and kind."""
@@ -70,7 +74,8 @@ class LocalNode:
         self._is_suspending = False
         self._record_changed = WakeEvent()
         self._invited = invited
-        self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (state or LAN)
+        self._addresses = MemberAddresses(member.id, replica, discovered)
+        discovered.member_addresses = self._other_api_addresses
         self.has_registered = False
         """Whether this node has registered in its cluster since it started."""
         self._last_leader: str | None = None
@@ -152,7 +157,7 @@ class LocalNode:
     async def register(self) -> None:
         """Wait until this node has caught up, then add it to the state."""
         self.has_registered = False
-        self._known_addresses.clear()
+        self._addresses.reset()
         changed = WakeEvent()
         self._replica.consensus.on_change(changed)
         last_reason = ""
@@ -264,6 +269,7 @@ class LocalNode:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_cluster())
             group.create_task(self._keep_registered())
+            group.create_task(self._search_members())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if self._replica.committed.access_version > self.access.version:
@@ -277,11 +283,11 @@ class LocalNode:
             status = self._replica.status
             if status is not None:
                 self._log_leader(status)
-                self._connect_peers()
+                self._addresses.follow_state(is_current=status.ready)
                 if status.ready and status.leader and self.access != self._committed_access():
                     with suppress(NoLeader):
                         await self.confirm_access()
-                await self._save_changes(self._current_addresses() if status.ready else {})
+                await self._save_changes(self._current_addresses() if status.ready else self._located_addresses())
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
 
@@ -297,20 +303,26 @@ class LocalNode:
                 "leader changed", node=leader.name if leader else status.leader, term=status.term, me=status.is_leader
             )
 
-    def _connect_peers(self) -> None:
-        """Pass addresses to the consensus. If state and LAN differ, the last change counts."""
-        known_addresses = [(m.id, "state", m.raft_address) for m in self._replica.state.members.values()]
-        if self.membership is not None:
-            own = self.membership.cluster_id
-            known_addresses += [
-                (info.node_id, "lan", info.raft_address)
-                for info in self._discovered.nodes()
-                if info.cluster_id == own and info.raft_address
-            ]
-        for node, source, address in known_addresses:
-            if node != self.member.id and self._known_addresses.get((node, source)) != address:
-                self._known_addresses[node, source] = address
-                self._replica.consensus.set_address(node, address)
+    async def _search_members(self) -> None:
+        while True:
+            await asyncio.sleep(until_next(SEARCH_INTERVAL_S))
+            if self.membership is not None:
+                await self._addresses.search(self.access.certificates, self.membership)
+
+    def _other_api_addresses(self) -> dict[str, str]:
+        """Return the last known API address of each other member."""
+        saved = self.membership.api_addresses if self.membership else {}
+        known = saved | self._addresses.located_api_addresses()
+        return {node: address for node, address in known.items() if node != self.member.id}
+
+    def _located_addresses(self) -> dict[str, Any]:
+        """Return the fields of the membership with the addresses at which members have answered."""
+        if self.membership is None:
+            return {}
+        return {
+            "peers": self.membership.peers | self._addresses.located_raft_addresses(),
+            "api_addresses": self.membership.api_addresses | self._addresses.located_api_addresses(),
+        }
 
     def _current_addresses(self) -> dict[str, Any]:
         """Return the fields of the membership that follow from the members."""
@@ -320,9 +332,9 @@ class LocalNode:
         peers = {member.id: member.raft_address for member in members.values()}
         peers |= {node: where for node, where in self._replica.consensus.addresses().items() if node in members}
         peers[self.member.id] = self.member.raft_address
-        api_addresses = {member.id: member.api_address for member in members.values()} | {
-            self.member.id: self.member.api_address
-        }
+        api_addresses = {member.id: member.api_address for member in members.values()}
+        api_addresses |= {node: at for node, at in self._addresses.located_api_addresses().items() if node in members}
+        api_addresses[self.member.id] = self.member.api_address
         changes: dict[str, Any] = {
             "peers": dict(sorted(peers.items())),
             "api_addresses": dict(sorted(api_addresses.items())),

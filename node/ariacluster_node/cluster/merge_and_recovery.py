@@ -287,9 +287,14 @@ class ClusterMerge:
         )
         self._discovered.query()
         nodes = self._find_nodes()
-        if successors := cluster_choice.recovered_cluster(self._local_node.announcement(), nodes):
-            return await self._join_successor(successors, own)
-        for others in cluster_choice.other_clusters(self._local_node.announcement(), nodes):
+        # Members come first, because a stranger can announce any number of better successors.
+        members = [node for node in nodes if node.node_id in self._local_node.access.certificates]
+        announced = self._local_node.announcement()
+        successors = cluster_choice.recovered_cluster(announced, members)
+        successors = successors or cluster_choice.recovered_cluster(announced, nodes)
+        if successors and (into := await self._join_successor(successors, own)):
+            return into
+        for others in cluster_choice.other_clusters(announced, members):
             if into := await self._join_successor(Join(others), own, disconnected=True):
                 return into
         return None
@@ -311,6 +316,9 @@ class ClusterMerge:
         stranger could recover the cluster on a node that has missed the lock, and the others would follow."""
         answered = False
         for node in target.nodes:
+            if node.node_id not in self._local_node.access.certificates:  # It has no proof, and might never answer.
+                answered |= not disconnected
+                continue
             try:
                 response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
             except AriaClusterError as error:

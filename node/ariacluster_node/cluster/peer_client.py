@@ -94,7 +94,7 @@ MAX_NODES = 1000
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
-MAX_LOCATION_BYTES = 1024
+MAX_LOCATION_BYTES = 8 * 1024
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -183,6 +183,10 @@ class PeerClient(Protocol):
 
     async def is_private(self, api_address: str) -> bool:
         """Ask a member whether it is away from home. `Unavailable` unless the member itself has this address."""
+
+    async def locate_member(self, api_address: str) -> NodeInfo:
+        """Return the member that answers at this address. If another machine has passed the connection on, the result has
+        the address that the member itself names."""
 
     def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
         """Open a stream of status reports to the leader, for as long as the block runs.
@@ -379,13 +383,27 @@ class HttpPeerClient:
         return accepted
 
     async def is_private(self, api_address: str) -> bool:
-        path = routes.PEER_LOCATION
-        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_LOCATION_BYTES)
-        location = _decode(reply.body, Location, api_address)
-        # A stranger can't read the connection, but could pass it on to a member on another network.
-        if (ip_of(location.address), location.port) != (ip_of(reply.source), int(api_address.rpartition(":")[2])):
+        location, source = await self._fetch_location(api_address)
+        if not _is_direct(location, source, api_address):
             raise Unavailable("peer.other_address", address=api_address)
         return location.private
+
+    async def locate_member(self, api_address: str) -> NodeInfo:
+        location, source = await self._fetch_location(api_address)
+        if (member := location.node) is None:
+            raise Unavailable("peer.anonymous", address=api_address)
+        if _is_direct(location, source, api_address):
+            host = api_address.rpartition(":")[0].strip("[]")
+            member = msgspec.structs.replace(member, address=host, port=location.port)
+        if not await asyncio.to_thread(self._peer_addresses.accepted, source, [member]):
+            raise Unavailable("peer.other_address", address=api_address)
+        return member
+
+    async def _fetch_location(self, api_address: str) -> tuple[Location, str]:
+        """Return a member's answer, and the IP address that it has come from."""
+        path = routes.PEER_LOCATION
+        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_LOCATION_BYTES)
+        return _decode(reply.body, Location, api_address), reply.source
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)
@@ -643,6 +661,11 @@ class HttpReportStream:
         if frame.type is aiohttp.WSMsgType.CLOSE and frame.data == STREAM_REFUSED and frame.extra:
             raise by_code(frame.extra)("peer.stream_ended", address=self._leader, reason=frame.extra)
         raise Unavailable("peer.stream_ended", address=self._leader, reason=frame.type.name.lower())
+
+
+def _is_direct(location: Location, source: str, api_address: str) -> bool:
+    """Return whether the member itself has the address. A stranger can't read a connection, but can pass it on."""
+    return (ip_of(location.address), location.port) == (ip_of(source), int(api_address.rpartition(":")[2]))
 
 
 def _certificate_of(transport: asyncio.BaseTransport) -> bytes:

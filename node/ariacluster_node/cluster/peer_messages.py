@@ -9,6 +9,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.storage.interface import Listing
+from ariacluster_node.system.node_info import NodeInfo
 from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
@@ -59,6 +60,8 @@ class Location(msgspec.Struct, frozen=True):
     address: str
     port: int
     private: bool
+    node: NodeInfo | None = None
+    """Its announcement, which nobody else can have sent on this connection."""
 
 
 _encoder = msgspec.msgpack.Encoder()

@@ -31,6 +31,7 @@ class FakeDiscovery:
     def __init__(self, fake_multicast: FakeMulticast) -> None:
         self.fake_multicast = fake_multicast
         self.duplicate_ids: tuple[str, ...] = ()
+        self.on_address: Callable[[str, str], None] = lambda node_id, address: None
         self.asked = 0
         self._mine: NodeInfo | None = None
 

@@ -61,6 +61,9 @@ class FakePeerClient:
     async def is_private(self, api_address: str) -> bool:
         return (await self._call("is_private", api_address)).home_networks.private
 
+    async def locate_member(self, api_address: str) -> NodeInfo:
+        return (await self._call("locate_member", api_address)).local_node.announcement()
+
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, forwarded=True)
 

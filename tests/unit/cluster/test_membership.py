@@ -21,6 +21,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     admit_without_log(monkeypatch)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
+    monkeypatch.setattr(membership_module, "SEARCH_INTERVAL_S", 0.005)
     real = asyncio.sleep
 
     async def short(seconds: float) -> None:
@@ -368,27 +369,56 @@ async def test_no_address_is_saved_from_outdated_log(site: FakeSite) -> None:
     assert not any(saved.peers or saved.api_addresses for saved in node.data_folder.memberships)
 
 
-async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They come from the cluster state and from discovery. The latest change wins."""
+async def test_consensus_gets_registered_addresses_and_no_announced_ones(
+    lan: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node, other = await lan.up("mn")
     learned: list[tuple[str, str]] = []
-    monkeypatch.setattr(
-        node.consensus, "set_address", lambda requested_by, where: learned.append((requested_by, where))
-    )
+    monkeypatch.setattr(node.consensus, "set_address", lambda member, where: learned.append((member, where)))
     await announced(node)
-    outsider = SiteNode(lan, "z", membership=msgspec.structs.replace(WELCOME, cluster_id="d" * 16))
-    await announced(outsider)
+    forged = msgspec.structs.replace(other.local_node.announcement(), address="10.0.0.9", raft_port=9001)
+    lan.fake_multicast.entries[other.me.id] = forged
+    node.local_node.exchange_nodes(forged)
     async with background_tasks(node.local_node.run()):
         await until(lambda: learned == [(other.me.id, "n:8001")])
-        moved = msgspec.structs.replace(other.local_node.announcement(), address="10.0.0.9", raft_port=9001)
-        lan.fake_multicast.entries[other.me.id] = moved
-        await until(lambda: learned[1:] == [(other.me.id, "10.0.0.9:9001")])
-        lan.fake_multicast.entries[other.me.id] = msgspec.structs.replace(moved, address="fd00::9")
-        await until(lambda: learned[2:] == [(other.me.id, "[fd00::9]:9001")])
         await lan.commit(Register(msgspec.structs.replace(other.me, raft_address="10.0.0.10:8001")))
-        await until(lambda: learned[3:] == [(other.me.id, "10.0.0.10:8001")])
+        await until(lambda: learned[1:] == [(other.me.id, "10.0.0.10:8001")])
         await asyncio.sleep(0.02)
-    assert len(learned) == 4, "no repeats, no own address, and no other cluster"
+    assert len(learned) == 2, "no repeats, and no own address"
+
+
+@pytest.mark.parametrize(
+    "lie", [{"port": 9}, {"address": "10.0.0.9"}, {"cluster_id": "d" * 16}, {"cluster_name": "x"}], ids=str
+)
+async def test_answer_of_a_member_counts_more_than_announcements(lan: FakeSite, lie: dict[str, object]) -> None:
+    node, other = await lan.up("mn")
+    await announced(node)
+    await node.local_node.update_membership(api_addresses={other.me.id: other.me.api_address})
+    await node.discovered.exchange_nodes([other.me.api_address])
+    forged = msgspec.structs.replace(other.local_node.announcement(), **lie)
+    lan.fake_multicast.entries[other.me.id] = forged
+    node.local_node.exchange_nodes(forged)
+    assert node.discovered.nodes() == [other.local_node.announcement()]
+
+
+async def test_moved_member_is_found_among_false_addresses_and_saved(
+    lan: FakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, other = await lan.up("mn")
+    await announced(node)
+    await node.local_node.update_membership(api_addresses={other.me.id: other.me.api_address})
+    without_leader = msgspec.structs.replace(node.consensus.status(), leader=None, ready=False)
+    monkeypatch.setattr(node.consensus, "status", lambda: without_leader)
+    lan.peers.nodes["10.0.0.77:8000"] = lan.peers.nodes.pop(other.me.api_address)
+    other.local_node.member = msgspec.structs.replace(other.me, address="10.0.0.77")
+    assert node.discovery
+    for number in range(1, 255):
+        node.discovery.on_address(other.me.id, f"10.0.0.{number}")
+    async with background_tasks(node.local_node.run()):
+        await until(lambda: node.data_folder.memberships[-1].api_addresses[other.me.id] == "10.0.0.77:8000")
+    assert node.data_folder.memberships[-1].peers[other.me.id] == "10.0.0.77:8001"
+    assert node.consensus._where[other.me.id] == "10.0.0.77:8001"
+    assert lan.peers.calls[0] == ("locate_member", other.me.api_address), "the last address comes first"
 
 
 async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> None:

@@ -1,16 +1,20 @@
 """Announce this node and find the others with zeroconf, also after a change of the network or a suspension."""
 
 import asyncio
+import ipaddress
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 
 import structlog
 from zeroconf import (
     BadTypeInNameException,
+    DNSAddress,
     DNSOutgoing,
     DNSQuestion,
     DNSQuestionType,
     Error,
+    RecordUpdate,
+    RecordUpdateListener,
     ServiceStateChange,
     Zeroconf,
 )
@@ -25,6 +29,7 @@ from ariacluster_node.cluster.mdns.records import (
     entry_name,
     from_txt,
     host,
+    node_of_host,
     to_service_info,
 )
 from ariacluster_node.system.concurrency import until_next
@@ -98,11 +103,28 @@ class SuspendDetector:
         return away if away > SUSPEND_THRESHOLD_S else 0.0
 
 
+class _AddressListener(RecordUpdateListener):
+    """Reports each IPv4 address of a node as its record arrives, before a later record can remove it from the cache."""
+
+    def __init__(self, report: Callable[[str, ipaddress.IPv4Address], None]) -> None:
+        super().__init__()
+        self._report = report
+
+    def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
+        for update in records:
+            record = update.new
+            if not isinstance(record, DNSAddress) or len(record.address) != 4 or record.is_expired(now):
+                continue
+            if node_id := node_of_host(record.name):
+                self._report(node_id, ipaddress.IPv4Address(record.address))
+
+
 class ZeroconfDiscovery:
     """Implement `Discovery`. `bind`: the API's address; `::` uses all interfaces, `0.0.0.0` all with IPv4.
     While `is_private` returns true, it only listens."""
 
     def __init__(self, bind: str, is_private: Callable[[], Awaitable[bool]] | None = None) -> None:
+        self.on_address: Callable[[str, str], None] = lambda node_id, address: None
         self._bind = bind
         self._is_private = is_private
         self._withdrawn = False
@@ -201,6 +223,7 @@ class ZeroconfDiscovery:
             await self._zeroconf.zeroconf.async_wait_for_start()
             if not self._zeroconf.zeroconf.engine.senders:
                 raise OSError("no interface supports multicast")
+            self._zeroconf.zeroconf.async_add_listener(_AddressListener(self._report_address), None)
             await self._browse(self._zeroconf)
         except (OSError, RuntimeError, Error):
             await self._close()
@@ -311,6 +334,10 @@ class ZeroconfDiscovery:
             await zeroconf.async_close()
         except (OSError, Error) as error:
             log.debug("mdns did not close cleanly", reason=str(error))
+
+    def _report_address(self, node_id: str, address: ipaddress.IPv4Address) -> None:
+        if any(address in interface.address.network for interface in self._interfaces):
+            self.on_address(node_id, str(address))
 
     def _on_change(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         if state_change is ServiceStateChange.Removed:

@@ -24,6 +24,9 @@ QUERY_INTERVAL_S = 30.0
 _FORGET_AFTER_S = 75.0
 """Seconds: a little more than two unanswered queries."""
 
+_MAX_DUPLICATES = 16
+"""A stranger can announce any number, and a starting node asks each one."""
+
 _NODE_ID = re.compile(r"[0-9a-f]{16}")
 _TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
 """Cluster ids and versions."""
@@ -44,6 +47,12 @@ def entry_name(node_id: str) -> str:
 def host(node_id: str) -> str:
     """Return the name of the host record. Each node has its own, because nodes on one machine may use different addresses."""
     return f"ariacluster-{node_id}.local."
+
+
+def node_of_host(name: str) -> str | None:
+    """Reverse `host`. Return None for the name of any other machine."""
+    found = re.fullmatch(rf"ariacluster-({_NODE_ID.pattern})\.local\.", name.lower())
+    return found[1] if found else None
 
 
 def to_service_info(own: NodeInfo, addresses: list[str]) -> AsyncServiceInfo:
@@ -172,6 +181,8 @@ class DuplicateIds:
         if address is None:
             return
         api_address = host_port(address, port)
+        if api_address not in self._logged and len(self._logged) >= _MAX_DUPLICATES:
+            return
         self._seen[api_address] = now
         if api_address not in self._logged:
             self._logged.add(api_address)
