@@ -354,7 +354,7 @@ class Node:
 
     def _running_node(self) -> RunningNode:
         settings = self._settings
-        host = listening_sockets.local_hosts(self._bound_to)[0]
+        host = listening_sockets.local_host(self._bound_to)
         return RunningNode(
             pid=os.getpid(),
             name=self._name,
@@ -372,7 +372,7 @@ class Node:
     async def _run_web_app(self, listener: socket.socket) -> None:
         settings = self._settings
         command = webapp_process.command(
-            urls=[f"http://{host}:{settings.port}" for host in listening_sockets.local_hosts(settings.bind)],
+            url=self._running_node().url,
             storage=str(settings.ui_folder),
             names=self._host_names,
             networks=settings.allow_network,

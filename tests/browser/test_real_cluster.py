@@ -230,8 +230,7 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
     for number in range(5):
         url = origin.url(f"/bytes/30000000/disk-{number}.iso", rate=RATE)
         assert (await leader.post("/tasks", {"url": url}))[0] == 201
-    urls = [f"http://{node.address}" for node in (leader, *others)]
-    async with webapp(tmp_path, *urls) as (url, _), visiting(browser, url) as watched:
+    async with webapp(tmp_path, f"http://{others[1].address}") as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/")
         await expect(page.locator(".ac-cluster-status")).to_contain_text("All 3 nodes online")
         leader_name = page.locator(".ac-topology-leader .ac-topology-name")
@@ -267,9 +266,6 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
 
         await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
         await expect(leader_name).to_have_text(leader.name)
-        # A page that loaded slowly fetches the state again at its first push, and gets 503 if its node has just died.
-        sequence = await page.evaluate("ariacluster.state.sequence")
-        await page.wait_for_function("before => ariacluster.state.sequence > before", arg=sequence)
         await leader.kill()
         new = await cluster.leader(timeout=20)
         await expect(leader_name).to_have_text(new.name)

@@ -55,7 +55,6 @@ PLACEHOLDERS = {
 
 ENDLESS = {
     r"ariacluster up": "Press Ctrl-C",
-    r"ariacluster ui": "http://",
     r"status --watch": "nas",
     r"task watch": r"\.bin",
     r"task ls .*--watch": r"\w",

@@ -23,7 +23,7 @@ from tests.support import locked, ports, processes
 if TYPE_CHECKING:
     from ariacluster_node.cluster.node_liveness import NodeStatuses
 
-WEB_APP = Path(sys.executable).with_name("ariacluster-ui")
+WEB_APP = "tests.support.web_app"
 
 
 class Show(NamedTuple):
@@ -53,18 +53,18 @@ async def show(work: Path, *, nodes: int = 8, tasks: int = 2000, lost: int = 0, 
 
 
 @asynccontextmanager
-async def webapp(work: Path, *nodes: str, port: int = 0) -> AsyncIterator[tuple[str, processes.Process]]:
-    """Run only the web app, with the first of these nodes that answers. Returns when it has the state of the cluster."""
+async def webapp(work: Path, node: str, *, port: int = 0) -> AsyncIterator[tuple[str, processes.Process]]:
+    """Run only the web app, for the node at that URL. Returns when it has the state of the cluster."""
     port = port or ports.free_port()
     url = f"http://127.0.0.1:{port}"
-    token = locked.token_for(urlsplit(nodes[0]).port) if locked.ENABLED else ""
+    token = locked.token_for(urlsplit(node).port) if locked.ENABLED else ""
     locked.tokens[port] = lambda: token
     app = await processes.start(
-        [WEB_APP, *(f"--url={node}" for node in nodes), "--host=127.0.0.1", f"--port={port}", f"--storage={work}"],
+        [sys.executable, "-m", WEB_APP, node, str(port), work],
         work,
         name="app",
         env={"ARIACLUSTER_TOKEN": token} if token else None,
-        preload=processes.Preload(("ariacluster_ui.main", "ariacluster_ui.app")),
+        preload=processes.Preload((WEB_APP, "ariacluster_ui.app")),
     )
     try:
 

@@ -141,6 +141,7 @@ if __name__ == "__main__":
     if os.fork():
         os._exit(0)
     os.setsid()
+    sys.path.append(os.path.abspath(f"{__file__}/../../.."))  # some programs are modules of `tests`
     main_module = sys.argv[1]
     preload(*sys.argv[1:])
     _serve()

@@ -146,7 +146,7 @@ class Visitor:
 async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
     """Run the web app for `cluster` in this process."""
     with _simulation():
-        store = Store([cluster.url])
+        store = Store(cluster.url)
         build_page = app.create_app(store, AccessPolicy(["test"])).build_page
         prepare_simulation()
         ui.run(build_page)
@@ -160,7 +160,7 @@ async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
 def route_patterns() -> list[str]:
     """Return the paths of all routes and pages, including NiceGUI's own, with placeholders such as `{ref}`."""
     with _simulation():
-        app.create_app(Store(["http://node"]), AccessPolicy())
+        app.create_app(Store("http://node"), AccessPolicy())
         routes: list[Any] = core.app.routes
         paths = [route.path + ("/{path}" if isinstance(route, Mount) else "") for route in routes]
         return paths + [path for page in pages.MODULES for path in page.routes(MagicMock())]

@@ -251,7 +251,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()
     app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
-    app.add_middleware(LoginMiddleware, logins=logins, store=store)
+    app.add_middleware(LoginMiddleware, logins=logins)
     app.add_middleware(SecurityMiddleware, policy=policy, is_private=store.is_private)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
     app.on_startup(webapp.start)
@@ -260,7 +260,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
 
 
 def serve(
-    urls: Sequence[str],
+    url: str,
     token: str,
     allowed_hosts: Sequence[str],
     allowed_networks: Sequence[str],
@@ -269,9 +269,9 @@ def serve(
     certificate: ServerCertificate | None,
     channel: int | None,
 ) -> None:
-    """Run the web app on a listening socket until SIGTERM. `urls` and `token`: see `Store`."""
+    """Run the web app on a listening socket until SIGTERM. `url` and `token`: see `Store`."""
     check_nicegui()
-    store = Store(urls, token=token)
+    store = Store(url, token=token)
 
     webapp = create_app(store, AccessPolicy(allowed_hosts, allowed_networks, loopback=listens_on_loopback(listener)))
     if channel is not None:

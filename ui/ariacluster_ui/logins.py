@@ -144,10 +144,9 @@ class Logins:
 class LoginMiddleware:
     """Require a login for every request and WebSocket that is not `PUBLIC`."""
 
-    def __init__(self, app: ASGIApp, logins: Logins, store: Store) -> None:
+    def __init__(self, app: ASGIApp, logins: Logins) -> None:
         self._app = app
         self._logins = logins
-        self._store = store
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # uvicorn may start a request in the context of the previous one, and a proxy sends those of many visitors.
@@ -157,11 +156,9 @@ class LoginMiddleware:
             return
         request = HTTPConnection(scope)
         try:
-            if self._store.lacks_token:
-                raise Unauthorized("no_token.text")
             credential.set(await self._logins.check(request))
         except AriaClusterError as error:
-            await _refusal(request, error, self._store)(scope, receive, send)
+            await _refusal(request, error)(scope, receive, send)
             return
         if scope.get("method") == "POST" and scope["path"] in (PASSWORD, LOCK):
             await self._app(scope, receive, send)  # these end all logins, and must still deliver the new one
@@ -177,7 +174,7 @@ class LoginMiddleware:
             await self._app(scope, receive, send_answer)
             return
         if not has_answered:
-            await _refusal(request, Unauthorized("account.required"), self._store)(scope, receive, send)
+            await _refusal(request, Unauthorized("account.required"))(scope, receive, send)
 
 
 def _cookie_name(access: AccessResource) -> str:
@@ -188,15 +185,13 @@ def _cookie_name(access: AccessResource) -> str:
     return f"ariacluster_owner_{quote(access.node.id, safe='')}"
 
 
-def _refusal(request: HTTPConnection, error: AriaClusterError, store: Store) -> ASGIApp:
+def _refusal(request: HTTPConnection, error: AriaClusterError) -> ASGIApp:
     """Return the answer to a failed check: a page if the user is opening one, otherwise a line of text."""
     needs_login = isinstance(error, Unauthorized | Forbidden)
     if request.scope["type"] != "http" or "text/html" not in request.headers.get("Accept", ""):
         return refuse(translate(error.message), error.status if needs_login else 503)
-    if store.lacks_token:
-        return render(request, "no_token", 503)
     if needs_login:
         path, query = quote(request.scope["path"]), request.scope["query_string"].decode("latin-1")
         target = f"{path}?{query}" if query else path
         return RedirectResponse(f"{prefix_of(request)}{LOGIN}?{urlencode({'next': target})}", 303)
-    return render(request, "no_node", 503, url=store.url)
+    return render(request, "no_node", 503)

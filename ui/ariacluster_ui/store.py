@@ -13,7 +13,7 @@ import msgspec
 import structlog
 
 from ariacluster.client.client import NodeClient
-from ariacluster.client.events import TOKEN_NEEDED, Disconnected, EventStream
+from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
@@ -65,8 +65,6 @@ The node has confirmed that it may administer the cluster. It is empty in an ope
 class Stream(Protocol):
     """The part of `EventStream` that the store uses."""
 
-    @property
-    def url(self) -> str: ...
     def __aiter__(self) -> Self: ...
     async def __anext__(self) -> events.Frame | Disconnected: ...
     async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None: ...
@@ -78,33 +76,29 @@ StreamFactory = Callable[[list[str]], AbstractAsyncContextManager[Stream]]
 class Store:
     """Follow a node's events and keep the latest state.
 
-    `url` is the node that is followed now. While there is no connection to it, `connected` is false and `error` says why;
-    `last_event` is when the node last sent something, in seconds since the epoch.
+    `url` is that of the node. While there is no connection to it, `connected` is false and `error` says why; `last_event` is
+    when the node last sent something, in seconds since the epoch.
 
-    `token` is the web app's own; without one, it uses the owner token of a node on this machine. It serves only to read the
-    shared state, and to tell the node which visitor tries a password.
+    `token` is the node's owner token. It serves only to read the shared state, and to tell the node which visitor tries a
+    password. No visitor's action is ever sent with it.
     """
 
     def __init__(
         self,
-        urls: Iterable[str],
+        url: str,
         *,
         token: str = "",
         open_stream: StreamFactory | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.urls = list(urls)
-        self.url = self.urls[0]
+        self.url = url
         self._request_quota = Quota(*quotas.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
-        self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
+        self._visitor_client = NodeClient(url, client="web", quota=self._count_request)
         # A client retries for longer once it has reached its node, so each visitor keeps theirs.
-        self._with_token: Callable[[NodeClient, str], NodeClient] = lru_cache(NodeClient.with_token)
-        self._own_clients = {
-            url: NodeClient(url, client="web", token=token, as_owner=not token, quota=self._count_request)
-            for url in self.urls
-        }
-        self._access_clients = {url: NodeClient(url) for url in self.urls}
+        self._with_token: Callable[[str], NodeClient] = lru_cache(self._visitor_client.with_token)
+        self._own_client = NodeClient(url, client="web", token=token, quota=self._count_request)
+        self._access_client = NodeClient(url)
         self._clients_ready = asyncio.Event()
         self._login_limit = ConcurrencyLimit(1)
         self._visitor_check_limit = ConcurrencyLimit(quotas.ACCESS_CHECKS.per_visitor)
@@ -130,7 +124,7 @@ class Store:
         self._asking_private = asyncio.Lock()
         self.colors: dict[str, int] = {}
         """Index of each node's color. It never changes."""
-        self._open_stream = open_stream or partial(EventStream, top=FASTEST_TASKS, token=token, as_owner=not token)
+        self._open_stream = open_stream or partial(EventStream, top=FASTEST_TASKS, token=token)
         self._clock = clock
         self._stream: Stream | None = None
         self._watched: dict[object, frozenset[str]] = {}
@@ -140,10 +134,10 @@ class Store:
     async def run(self) -> None:
         """Follow the node until cancelled."""
         async with AsyncExitStack() as stack:
-            for client in [*self._clients.values(), *self._own_clients.values(), *self._access_clients.values()]:
+            for client in (self._visitor_client, self._own_client, self._access_client):
                 await stack.enter_async_context(client)
             self._clients_ready.set()
-            stream = self._stream = await stack.enter_async_context(self._open_stream(self.urls))
+            stream = self._stream = await stack.enter_async_context(self._open_stream([self.url]))
             async for frame in stream:
                 try:
                     await self.handle(frame)
@@ -152,8 +146,6 @@ class Store:
 
     async def handle(self, frame: events.Frame | Disconnected) -> None:
         """Update the state with one event."""
-        if isinstance(frame, events.Hello) and self._stream is not None:
-            self.url = self._stream.url
         if self.on_access_change is not None and self._may_end_logins(frame):
             self._access_checked_at = self._clock()
             await self.on_access_change()
@@ -182,13 +174,8 @@ class Store:
 
     @property
     def client(self) -> NodeClient:
-        """The client of the node that is followed, with the visitor's `credential` and no other."""
-        return self._with_token(self._clients[self.url], credential.get())
-
-    @property
-    def lacks_token(self) -> bool:
-        """Whether the node is locked and refuses the web app itself."""
-        return not self.connected and self.error == TOKEN_NEEDED
+        """The client of the node, with the visitor's `credential` and no other."""
+        return self._with_token(credential.get())
 
     async def access(self, given: str) -> AccessResource:
         """Ask the node for the rights of a credential. Raises an `AriaClusterError` if it doesn't answer."""
@@ -199,7 +186,7 @@ class Store:
                 self._total_check_limit,
             ):
                 await self._clients_ready.wait()
-                access = await self._access_clients[self.url].with_token(given).access()
+                access = await self._access_client.with_token(given).access()
         except (NotReached, TimeoutError):  # the text of `NotReached` has the node's URL, which is not for strangers
             raise Unavailable("connection.node") from None
         self.node_name = access.node.name
@@ -209,20 +196,19 @@ class Store:
         """Return a new session. A wrong password counts against the visitor. Raises like `NodeClient.login`."""
         visitor = quotas.visitor.get()
         async with self._login_limit.slot_for(visitor):
-            return await self._own_clients[self.url].login(password, visitor=visitor)
+            return await self._own_client.login(password, visitor=visitor)
 
     async def login_with_link(self, code: str) -> SessionResource:
         """Use up a link of `ariacluster ui`. Raises `Unauthorized`."""
         async with self._login_limit.slot_for(quotas.visitor.get()):
-            return await self._clients[self.url].login_with_link(code)
+            return await self._visitor_client.login_with_link(code)
 
     async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
         """Set the password. A wrong `old_password` counts against the visitor. Raises like `login`."""
-        visitor, own = quotas.visitor.get(), self._own_clients[self.url]
+        visitor = quotas.visitor.get()
         async with self._login_limit.slot_for(visitor):
             # Only the owner may name a visitor, who gains nothing by that, because the old password is enough to log in.
-            client = own if (await own.access()).owner else self.client
-            return await client.change_password(password, old_password=old_password, visitor=visitor)
+            return await self._own_client.change_password(password, old_password=old_password, visitor=visitor)
 
     async def is_private(self) -> bool:
         """Return whether the node is a laptop away from home. Ask it, because events lag behind after a suspend."""
@@ -233,7 +219,7 @@ class Store:
             if not 0 <= self._clock() - self._private_at < PRIVATE_MAX_AGE_S:
                 try:
                     async with asyncio.timeout(PRIVATE_TIMEOUT_S):
-                        self._private = (await self._own_clients[self.url].cluster()).private
+                        self._private = (await self._own_client.cluster()).private
                 except (AriaClusterError, TimeoutError):
                     self._private = node is not None
                 self._private_at = self._clock()
@@ -255,7 +241,7 @@ class Store:
         while True:
             with suppress(AriaClusterError, TimeoutError):  # `run` reports a node that doesn't answer
                 async with asyncio.timeout(HISTORY_TIMEOUT_S):
-                    self.speeds = await self._own_clients[self.url].speeds()
+                    self.speeds = await self._own_client.speeds()
             await asyncio.sleep(SPEEDS_INTERVAL_S)
 
     async def watch(self, owner: object, ids: Iterable[str]) -> None:
@@ -283,7 +269,7 @@ class Store:
     def _may_end_logins(self, frame: events.Frame | Disconnected) -> bool:
         match frame:
             case Disconnected():
-                return frame.reason == TOKEN_NEEDED
+                return False
             case events.Hello():
                 return True
             case events.History() if frame.entry.kind in ACCESS_EVENTS:
@@ -331,7 +317,7 @@ class Store:
         """Events only bring new history entries; read the older ones after a new connection."""
         try:
             async with asyncio.timeout(HISTORY_TIMEOUT_S):
-                entries = await self._own_clients[self.url].history(limit=HISTORY_LENGTH)
+                entries = await self._own_client.history(limit=HISTORY_LENGTH)
         except (AriaClusterError, TimeoutError) as error:
             log.info("can't read the history", reason=str(error))
             return

@@ -100,7 +100,7 @@ class Doctor:
         """Yield each finding as soon as it is known. `on_progress` gets the name of each step."""
         settings = self.settings
         yield self._settings_finding
-        api_address = f"{listening_sockets.local_hosts(settings.bind)[0]}:{settings.port}"
+        api_address = f"{listening_sockets.local_host(settings.bind)}:{settings.port}"
         async with NodeApi() as api:
             # All inspections start at once, because listening for multicast alone takes three seconds.
             own_response = self._start(this_machine.PORTS, _own_response(api, api_address), None)

@@ -17,8 +17,6 @@ log = structlog.get_logger()
 BACKLOG = 512
 """Connections that may wait for `accept`, for example while the web app starts."""
 
-LOOPBACK_HOSTS = {"0.0.0.0": ["127.0.0.1"], "::": ["127.0.0.1", "[::1]"]}
-
 
 class PortInUse(StartFailed):
     """Another program listens on the port."""
@@ -49,9 +47,11 @@ def listen(bind: str, port: int, purpose: str, flags: str = "--port or --peer-po
     return listener
 
 
-def local_hosts(bind: str) -> list[str]:
-    """Return the hosts for URLs with which programs on this machine reach a socket that listens on `bind`."""
-    return LOOPBACK_HOSTS.get(bind, [f"[{bind}]" if ":" in bind else bind])
+def local_host(bind: str) -> str:
+    """Return the host for URLs with which programs on this machine reach a socket that listens on `bind`."""
+    if bind in ("0.0.0.0", "::"):
+        return "127.0.0.1"
+    return f"[{bind}]" if ":" in bind else bind
 
 
 def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:

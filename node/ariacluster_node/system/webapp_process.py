@@ -142,7 +142,7 @@ async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
 
 def command(
     *,
-    urls: Sequence[str],
+    url: str,
     storage: str,
     names: Sequence[str] = (),
     networks: Sequence[str] = (),
@@ -155,7 +155,7 @@ def command(
         *(sys.executable, "-P", "-m", f"{PACKAGE}.main"),
         f"--storage={storage}",
         f"--idle-timeout={idle_timeout_s}",
-        *(f"--url={url}" for url in urls),
+        f"--url={url}",
         *(f"--allow-host={name}" for name in names),
         *(f"--allow-network={network}" for network in networks),
         *([f"--tls-cert={tls_files[0]}", f"--tls-key={tls_files[1]}"] if tls_files else []),

@@ -88,7 +88,7 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
     monkeypatch.delenv("PYTEST_CURRENT_TEST")  # NiceGUI would expect its own test fixtures
     node = Node("node1", tmp_path_factory.mktemp("node"), "test-webapp")
     command = webapp_process.command(
-        urls=[f"http://{node.address}"], storage=str(tmp_path / "storage"), idle_timeout_s=0.5
+        url=f"http://{node.address}", storage=str(tmp_path / "storage"), idle_timeout_s=0.5
     )
     with socket.create_server(("127.0.0.1", 0)) as listener, capture_logs() as logs:
         port = listener.getsockname()[1]

@@ -4,7 +4,6 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -17,8 +16,8 @@ from ariacluster.domain.errors import Unauthorized
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_ui import assets
 from ariacluster_ui.store import Store
-from tests.support import ports, processes
-from tests.support.nodes import PROGRAM, Node
+from tests.support import ports
+from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers import origin
 from tests.support.ui_visitor import route_patterns
@@ -186,9 +185,8 @@ async def test_tabs_and_transfers_end_with_their_login(site: Site, large_file: s
 
 
 async def test_actions_never_use_the_token_of_the_web_app(site: Site) -> None:
-    for store in (Store([site.owner.url], token=site.owner.token), Store([site.owner.url])):
-        with pytest.raises(Unauthorized):
-            await store.client.settings()
+    with pytest.raises(Unauthorized):
+        await Store(site.owner.url, token=site.owner.token).client.settings()
 
 
 async def test_wrong_guesses_delay_only_their_visitor(site: Site) -> None:
@@ -266,25 +264,3 @@ async def test_cookie_that_has_locked_the_cluster_is_useless_afterwards(site: Si
     proof, login_name = overheard["Cookie"].partition("=")[2], login["Cookie"].partition("=")[0]
     for headers in (overheard, bearer(proof), {"Cookie": f"{login_name}={proof}"}):
         assert (await site.call("GET /ui/state", headers)).status == 401
-
-
-async def test_web_app_on_another_machine_needs_a_token(site: Site, tmp_path: Path) -> None:
-    port, login = ports.free_port(), {**await site.log_in(), **BROWSER}
-    remote = site._replace(url=f"http://127.0.0.1:{port}")
-    token = (await site.owner.create_token("remote", "admin")).token
-    options = [f"--url={site.owner.url}", "--host=127.0.0.1", f"--port={port}", f"--storage={tmp_path}"]
-    program = str(PROGRAM.with_name("ariacluster-ui"))
-    app = await processes.start([program, *options], tmp_path, name="app", env={"ARIACLUSTER_TOKEN": token})
-
-    async def shows(text: str) -> bool:
-        try:
-            return text in (await remote.call("GET /ui/state", login)).text
-        except aiohttp.ClientError:
-            return False
-
-    try:
-        await app.wait_until(lambda: shows("private-name"), "it shows the cluster", timeout=60)
-        await site.owner.revoke_token("remote")
-        await app.wait_until(lambda: shows("ariacluster token create"), "it says how to get a token", timeout=30)
-    finally:
-        await app.stop()

@@ -77,8 +77,8 @@ async def test_missing_program_is_reported_and_retried() -> None:
     assert logs[0]["output"] == "No such file or directory"
 
 
-def test_command_passes_nodes_names_and_networks() -> None:
-    words = command(urls=["http://a:1"], storage="/x", names=["nas.example.org"], networks=["203.0.113.0/24"])
+def test_command_passes_url_names_and_networks() -> None:
+    words = command(url="http://a:1", storage="/x", names=["nas.example.org"], networks=["203.0.113.0/24"])
     assert words[1:4] == ["-P", "-m", "ariacluster_ui.main"]
     assert words[-3:] == ["--url=http://a:1", "--allow-host=nas.example.org", "--allow-network=203.0.113.0/24"]
 

@@ -182,7 +182,7 @@ def sentences(path: Path) -> set[str]:
     "path", [path for path in PYTHON if path.name != "main.py"], ids=lambda path: str(path.relative_to(PACKAGE))
 )
 def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
-    """`main.py` is a command line program, and its texts are English like those of the others."""
+    """`main.py` writes only to the node's log, which is English."""
     allowed = {"Aria Cluster", "ariacluster ui", "remove downloads", "stop watching", "unknown language\n"}
     markup = {text for text in sentences(path) if "<" in text or "(() =>" in text or "window." in text}
     start_errors = {text for text in sentences(path) if "NiceGUI" in text or "pip install" in text}

@@ -17,7 +17,7 @@ async def test_unconfirmed_lock_logs_in_and_names_the_member(monkeypatch: pytest
     monkeypatch.setattr(service, "CONFIRM_TIMEOUT_S", 0.3)
     async with served_site("alpha", "beta", "gamma", scheduling=False) as site:
         api = site.apis["alpha"]
-        store, proof = Store([api.url]), proof_of_ownership(api.node.services.authenticator)
+        store, proof = Store(api.url), proof_of_ownership(api.node.services.authenticator)
         plan = await NodeClient(api.url, token=proof).lock_plan()
         site.peers.unreachable.add(site.nodes["gamma"].api_address)
         logins = Logins(store, Publisher(store))

@@ -39,7 +39,7 @@ class FakeClient:
 
 @pytest.fixture
 async def store() -> Store:
-    store = Store(["http://node"])
+    store = Store("http://node")
     store.connected = True
     return store
 

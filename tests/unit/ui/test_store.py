@@ -27,8 +27,6 @@ NOW = 1_000_000.0
 class SilentStream:
     """An event stream without events. `watched` has the requests of the store."""
 
-    url = "http://node"
-
     def __init__(self) -> None:
         self.watched: list[list[str]] = []
 
@@ -67,7 +65,7 @@ async def stream() -> SilentStream:
 
 @pytest.fixture
 async def store(clock: Clock, stream: SilentStream) -> AsyncIterator[Store]:
-    store = Store([stream.url], open_stream=lambda _: stream, clock=clock)
+    store = Store("http://node", open_stream=lambda _: stream, clock=clock)
     running = asyncio.create_task(store.run())
     await asyncio.sleep(0)
     yield store
@@ -220,7 +218,7 @@ async def test_batches_of_one_visitor_leave_a_slot_for_others(first: str, second
     app = web.Application()
     app.router.add_post(routes.TASKS_IMPORT, handle)
     async with served(app) as runner:
-        client = Store([f"http://127.0.0.1:{runner.addresses[0][1]}"]).client
+        client = Store(f"http://127.0.0.1:{runner.addresses[0][1]}").client
 
         async def submit(visitor: str) -> None:
             quotas.visitor.set(visitor)

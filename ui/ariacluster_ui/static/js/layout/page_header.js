@@ -114,6 +114,6 @@ export default {
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>
-  <div v-if="noData" class="ac-card ac-empty"><Icon name="unplug"/><b>{{ t('no_node.title', {url: summary.url}) }}</b><p>{{ t('no_node.text') }}</p><code class="ac-code">ariacluster doctor</code><p>{{ translate(summary.error) }}</p></div>
+  <div v-if="noData" class="ac-card ac-empty"><Icon name="unplug"/><b>{{ t('no_node.title') }}</b><p>{{ t('no_node.text') }}</p><code class="ac-code">ariacluster doctor</code><p>{{ translate(summary.error) }}</p></div>
 </div>`,
 };
