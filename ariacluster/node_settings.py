@@ -86,8 +86,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         list[str],
         describe("Addresses (HOST or HOST:PORT) of nodes to join when mDNS can't find them, or an invitation."),
     ] = []
-    password: Annotated[str, describe("Lock the cluster with this password if this node creates it.")] = ""
-    password_file: Annotated[str, describe("File with a password that locks the cluster if this node creates it.")] = ""
+    password: Annotated[str, describe("Lock the cluster with this password if it is new or open.")] = ""
+    password_file: Annotated[str, describe("File with a password that locks the cluster if it is new or open.")] = ""
     join_secret: Annotated[
         str, describe("Long random secret with which nodes join each other without an invitation.")
     ] = ""

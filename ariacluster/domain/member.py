@@ -99,6 +99,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether it gave up its vote because its machine went to sleep."""
     certificate: bytes = b""
     """Its TLS certificate (DER), which never changes."""
+    has_password: bool = False
+    """Whether its own settings have a password. It never serves an open cluster, so the cluster can't be unlocked."""
     joining: bool = False
     """Whether it was admitted, but has not registered yet."""
     removing: bool = False

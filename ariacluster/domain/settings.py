@@ -4,6 +4,7 @@ A setting is declared once, as a field of `ClusterSettings`. The API, the comman
 derived from it.
 """
 
+from collections.abc import Collection
 from enum import StrEnum
 from hashlib import blake2b
 from typing import Annotated, Literal, NamedTuple, get_origin, get_type_hints
@@ -54,6 +55,10 @@ class Setting(NamedTuple):
     kind: Literal["text", "number", "size", "speed", "duration", "switch", "limits"] = "number"
     least: float = 0
     most: float = 2**53
+    is_sensitive: bool = False
+    """It directs traffic, files or secrets. Locking the cluster shows it, and resets it unless an owner has set it."""
+    needs_owner: bool = False
+    """Only an owner or `admin` may change it, in an open cluster too."""
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,7 +85,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     time_zone: Annotated[
         str, Setting("for slow_hours, data caps and statistics, such as Europe/Berlin; empty: each node's own", "text")
     ] = ""
-    notify: Annotated[str, Setting("where to send notifications: https://, ntfy:// or mailto:// URLs", "text")] = ""
+    notify: Annotated[
+        str, Setting("where to send notifications: https://, ntfy:// or mailto:// URLs", "text", is_sensitive=True)
+    ] = ""
     notify_on: Annotated[str, Setting("kinds of events that are sent", "text")] = "task_completed,task_failed,node_lost"
     origin_connections: Annotated[
         int, Setting("connections of all nodes to one server; 0: unlimited", most=1_000_000)
@@ -119,16 +126,31 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "where finished files should end up, unless the task sets its own: a node, KEY=VALUE for a tag, or all",
             "text",
+            is_sensitive=True,
         ),
     ] = None
     delivery_rules: Annotated[
-        str, Setting("the same, or a number of copies, for tasks with a tag: kind=film: nas, kind=backup: 2", "text")
+        str,
+        Setting(
+            "the same, or a number of copies, for tasks with a tag: kind=film: nas, kind=backup: 2",
+            "text",
+            is_sensitive=True,
+        ),
     ] = ""
     path_aliases: Annotated[
-        str, Setting("other paths by which aria2 clients know the download folder: /mnt/nas, /data", "text")
+        str,
+        Setting(
+            "other paths by which aria2 clients know the download folder: /mnt/nas, /data", "text", is_sensitive=True
+        ),
     ] = ""
     hf_endpoint: Annotated[
-        str, Setting("address of a Hugging Face mirror; empty: the node's HF_ENDPOINT, or huggingface.co", "text")
+        str,
+        Setting(
+            "address of a Hugging Face mirror; empty: the node's HF_ENDPOINT, or huggingface.co",
+            "text",
+            is_sensitive=True,
+            needs_owner=True,
+        ),
     ] = ""
     keep_finished: Annotated[
         int, Setting("finished downloads that stay in the list; the oldest are removed, but not their files; 0: all")
@@ -182,3 +204,25 @@ SETTINGS: dict[str, Setting] = {
     if get_origin(hint) is Annotated
 }
 """The settings that users change by name."""
+
+RPC_OPTION = "rpc_options."
+"""The prefix of an aria2 option in `sensitive_values`. Each counts as a setting, because clients set them one by one."""
+
+
+def sensitive_values(settings: ClusterSettings) -> dict[str, str]:
+    """Return the settings that direct traffic, files or secrets and differ from their defaults, by name."""
+    changed = settings.changed_fields(ClusterSettings())
+    values = {name: getattr(settings, name) for name in changed if name in SETTINGS and SETTINGS[name].is_sensitive}
+    return values | {RPC_OPTION + name: value for name, value in sorted(settings.rpc_options.items())}
+
+
+def with_defaults_for(settings: ClusterSettings, names: Collection[str]) -> ClusterSettings:
+    """Return the settings with some of their `sensitive_values` reset."""
+    defaults = {name: getattr(ClusterSettings(), name) for name in names if name in SETTINGS}
+    options = {name: value for name, value in settings.rpc_options.items() if RPC_OPTION + name not in names}
+    return msgspec.structs.replace(settings, rpc_options=options, **defaults)
+
+
+def needs_owner(name: str) -> bool:
+    """Return whether only an owner or `admin` may change this setting."""
+    return name in SETTINGS and SETTINGS[name].needs_owner

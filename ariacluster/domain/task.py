@@ -453,6 +453,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The attempts up to this one began before the group's latest sync, so they can't complete it."""
     needed_space: tuple[tuple[str, int], ...] = ()
     """The nodes that have given it back for lack of room, each with the bytes that it needs there."""
+    is_anonymous: bool = False
+    """Somebody without a credential has added it or changed its spec, so a stranger may have chosen what it downloads."""
     created_at: int
     updated_at: int
 

@@ -93,16 +93,32 @@ class LockMember(msgspec.Struct, frozen=True, kw_only=True):
     online: bool
 
 
+class LockSetting(msgspec.Struct, frozen=True, kw_only=True):
+    """A setting that directs traffic, files or secrets, and differs from its default."""
+
+    name: str
+    """The default options of aria2 clients are named `rpc_options.NAME`."""
+    value: str
+    """Without its secrets."""
+    reset: bool
+    """Whether locking resets it, because no owner has set it."""
+
+
 class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
     """The things to check before locking, because anybody could add them to an open cluster.
 
-    `notify`: the notification targets, without their secrets. `tokens`: names of the tokens that end if the cluster is
-    `locked` already. `confirm`: value for `POST /cluster/lock`, which is refused if any of this has changed since.
+    `tokens`: names of the tokens that end if the cluster is `locked` already. `confirm`: value for `POST /cluster/lock`,
+    which is refused if the members, settings or tokens have changed since.
     """
 
     locked: bool
     members: list[LockMember]
     notify: list[str]
+    """The notification targets, for clients that don't know `settings`."""
+    settings: list[LockSetting] = []
+    paused_downloads: int = 0
+    """Unfinished downloads that locking pauses: they were added or changed without a credential, and use a proxy or may
+    replace files."""
     tokens: list[str]
     confirm: str
 

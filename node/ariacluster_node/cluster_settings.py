@@ -1,13 +1,13 @@
 """Read and change the cluster settings."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
 from ariacluster.credential_detection import display_option
-from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.errors import Forbidden, InvalidInput
 from ariacluster.domain.file_names import is_absolute
 from ariacluster.domain.hub_links import validate_hub
 from ariacluster.domain.settings import (
@@ -18,6 +18,8 @@ from ariacluster.domain.settings import (
     ClusterSettings,
     SlowMode,
     Strategy,
+    needs_owner,
+    sensitive_values,
     settings_hash,
 )
 from ariacluster.domain.speed_limit import minutes_to_next_change, parse_hours, settings_at
@@ -29,7 +31,7 @@ from ariacluster_node.events.notifications import check_target, redact_target
 from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.replica import IS_TRUSTED, Replica
 from ariacluster_node.state.traffic_usage import parse_caps
 from ariacluster_node.system.clock import Clock
 
@@ -52,12 +54,7 @@ class SettingsService:
 
     def show(self) -> ClusterSettings:
         """Return the settings without their secrets."""
-        settings = settings_at(self._replica.state.settings, self._clock.now())
-        return msgspec.structs.replace(
-            settings,
-            notify=" ".join(redact_target(target, self._credentials) for target in settings.notify_targets),
-            rpc_options={name: display_option(name, value) for name, value in settings.rpc_options.items()},
-        )
+        return without_secrets(settings_at(self._replica.state.settings, self._clock.now()), self._credentials)
 
     def rpc_options(self) -> dict[str, str]:
         """Return the global options of aria2 clients, with their secrets. Not for responses."""
@@ -77,12 +74,12 @@ class SettingsService:
             stored = self._credentials.encrypt(TaskSpec(urls=(), options=change(options)))
             if spec_size(stored) > MAX_RPC_OPTIONS_BYTES:
                 raise InvalidInput("input.large_settings", size=MAX_RPC_OPTIONS_BYTES // 1024)
-            return _update(current, msgspec.structs.replace(current, rpc_options=stored.options, **others))
+            return self._update(msgspec.structs.replace(current, rpc_options=stored.options, **others))
 
         await self._replica.change_current(command)
 
     async def change(self, patch: SettingsPatch) -> ClusterSettings:
-        """Change the settings in the patch. Committed when this returns. Raises `InvalidInput`."""
+        """Change the settings in the patch. Committed when this returns. Raises `InvalidInput` or `Forbidden`."""
 
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
@@ -97,16 +94,37 @@ class SettingsService:
             if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
-            return _update(current, changed)
+            named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
+            return self._update(changed, named)
 
         await self._replica.change_current(command)
         return self.show()
 
+    def _update(self, changed: ClusterSettings, named: Collection[str] = ()) -> UpdateSettings | None:
+        """Return the command for a change. An owner who sets one of the `named` settings to its current value adopts it."""
+        current = self._replica.state.settings
+        if len(msgspec.msgpack.encode(changed)) > MAX_SETTINGS_BYTES:
+            raise InvalidInput("input.large_settings", size=MAX_SETTINGS_BYTES // 1024)
+        owners = {}
+        if IS_TRUSTED.get():
+            before = sensitive_values(current)
+            for name, value in sensitive_values(changed).items():
+                if name in named or value != before.get(name):
+                    owners[name] = self._replica.node_id
+        elif refused := next(filter(needs_owner, changed.changed_fields(current)), None):
+            raise Forbidden("auth.owner_needed", field=refused)
+        if changed == current and not owners:
+            return None
+        return UpdateSettings(changed, settings_hash(current), owners)
 
-def _update(current: ClusterSettings, changed: ClusterSettings) -> UpdateSettings | None:
-    if len(msgspec.msgpack.encode(changed)) > MAX_SETTINGS_BYTES:
-        raise InvalidInput("input.large_settings", size=MAX_SETTINGS_BYTES // 1024)
-    return None if changed == current else UpdateSettings(changed, settings_hash(current))
+
+def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> ClusterSettings:
+    """Return the settings as users see them."""
+    return msgspec.structs.replace(
+        settings,
+        notify=" ".join(redact_target(target, credentials) for target in settings.notify_targets),
+        rpc_options={name: display_option(name, value) for name, value in settings.rpc_options.items()},
+    )
 
 
 def _with_slow_mode(settings: ClusterSettings, mode: SlowMode, now: int) -> ClusterSettings:

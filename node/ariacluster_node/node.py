@@ -260,6 +260,7 @@ class Node:
             tags=settings.tags,
             version=__version__,
             witness=settings.witness,
+            has_password=bool(settings.password),
             machine=self._detect_kind() if settings.machine == "auto" else settings.machine,
             booted_at=self._booted_at,
             command_version=COMMAND_VERSION,
@@ -483,7 +484,7 @@ class Node:
                 settings.cluster,
                 leader.name if leader else "",
                 settings.download_folder,
-                locked=self._wiring.local_node.access.lock is not None,
+                locked=self._wiring.local_node.lock is not None,
             )
         )
         self._prints_events = True

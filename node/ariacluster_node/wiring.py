@@ -186,11 +186,16 @@ class Wiring:
             self.usage.run,
             self.notifications.run,
         ]
+        if self.settings.password:
+            services.append(self._keep_locked)
         return (
             services
             if self.settings.witness
             else [*services, self.worker.run, self.group_downloads.run, self.copy_keeper.run]
         )
+
+    async def _keep_locked(self) -> None:
+        await self.services.lock.keep_locked(self.settings.password)
 
     def create_app(self, guard: RequestGuard | None = None) -> web.Application:
         """Return the HTTP application with all routes: the API, aria2's RPC, and those for other nodes."""

@@ -138,7 +138,9 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
 async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -> None:
     async with hub("org/llama", {"Q4.gguf": b"4", "Q8.gguf": b"8"}) as served:
         served.is_gated = True
-        await node.call("PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url})
+        await node.call(
+            "PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url}, {"Authorization": f"Bearer {node.token}"}
+        )
         page = await watched.open("/tasks?add=")
         await page.locator("[name=text]").fill("hf://org/llama")
         await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("token")

@@ -12,6 +12,7 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.domain.errors import Conflict, InvalidInput, Unauthorized
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.access import AccessChangeResource, LockPlanResource, check_new_password
 
 PasswordFileOption = Annotated[
@@ -92,9 +93,16 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
     lines = [
         "The lock is renewed: all logins, invitations and share links end."
         if plan.locked
-        else "Existing share links end. "
-        "Default download options that aria2 clients have set, such as a proxy or the folder, are reset."
+        else "Existing share links and invitations end."
     ]
+    if plan.paused_downloads:
+        lines.append(to_text(message("account.paused_downloads", n=plan.paused_downloads)))
+    if reset := [setting for setting in plan.settings if setting.reset]:
+        lines.append(
+            "These settings are reset, because no owner has set them. "
+            "Set yours again afterwards, with `ariacluster settings set NAME=VALUE` or in your aria2 client:"
+        )
+        lines += [f"  {setting.name} = {setting.value}" for setting in reset]
     if plan.tokens:
         lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
     lines.append("These machines keep full access. Remove a stranger's with `ariacluster node rm --force ID`:")
@@ -102,11 +110,9 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
         f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
         for member in plan.members
     ]
-    if plan.notify:
-        lines.append(
-            "These targets keep getting notifications. Change them with `ariacluster settings set notify=URL`:"
-        )
-        lines += [f"  {target}" for target in plan.notify]
+    if kept := [setting for setting in plan.settings if not setting.reset]:
+        lines.append("These settings stay, because an owner of one of these machines has set them:")
+        lines += [f"  {setting.name} = {setting.value}" for setting in kept]
     return lines
 
 

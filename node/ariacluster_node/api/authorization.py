@@ -34,7 +34,7 @@ def add_to(app: web.Application) -> None:
             # A complete write gets its response, because it may be the change itself. The state machine checks it again.
             if request.method not in ("GET", "HEAD") and request.content.is_eof() and _LOCK not in request[_CONDITIONS]:
                 continue
-            if not all(holds(local_node.access.lock) for holds in request[_CONDITIONS].values()):
+            if not all(holds(local_node.lock) for holds in request[_CONDITIONS].values()):
                 abort_connection(request)
 
     local_node.watch_access(end_unauthorized)
@@ -80,6 +80,7 @@ def act_as(request: web.Request, principal: Principal) -> None:
     """Make the following writes in this sender's name, and end the request when its credential ends."""
     replica.CLIENT.set(_requested_by(request, principal.token_name))
     replica.CREDENTIAL.set(principal.credential)
+    replica.IS_TRUSTED.set(principal.is_trusted)
     if principal.scope:
         set_authorized(request, True)
     if not principal.is_owner:

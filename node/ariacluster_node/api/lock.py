@@ -37,7 +37,7 @@ async def show_access(request: web.Request) -> web.Response:
     check_query(request)
     principal, node = principal_of(request), request.app[SERVICES].local_node
     resource = access.AccessResource(
-        locked=node.access.lock is not None,
+        locked=node.lock is not None,
         scope=principal.scope,
         owner=principal.is_owner or principal.has_proof,
         cluster_id=node.membership.cluster_id if node.membership else "",

@@ -73,11 +73,6 @@ class Bootstrap:
         if (known := self._local_node.membership) is not None:
             await self._reject_copies(known)
             log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
-            if self._settings.password and known.access.lock is None:
-                log.warning(
-                    "cluster is open: a password in the settings only locks a new one",
-                    hint="run `ariacluster cluster lock`",
-                )
             return known
         membership = await (self._join_invited() if self.invited_by else self._join_or_create())
         await self._before_first_cluster()
@@ -117,7 +112,7 @@ class Bootstrap:
         # Strangers can steer an open cluster, so its member uses the secret only to leave it while it is alone and empty.
         may_use_secret = local_node.access.lock is not None or local_node.leaving
         key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
-        locked = bool(local_node.access.lock if local_node.membership else self._settings.password)
+        locked = bool(local_node.lock if local_node.membership else self._settings.password)
         if locked and not (key or pinned):
             raise Forbidden("join.needs_code")
         channel = Channel(local_node.member.certificate, await self._peer_client.fetch_certificate(api_address))

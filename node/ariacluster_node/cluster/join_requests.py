@@ -138,6 +138,8 @@ class JoinRequests:
             raise Conflict("join.not_successor", field="from_cluster")
         if request.member.id in self._replica.consensus.status().voters and not self._is_member(request.member):
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
+        if self._local_node.lock and not self._replica.committed.lock:
+            raise NotReady("cluster.catching_up")  # This node has a password, and is about to lock the cluster.
         key = self._proven_key(request, channel)
         if request.proof and not key:
             raise Forbidden("join.wrong_code" if request.invited else "join.wrong_secret")

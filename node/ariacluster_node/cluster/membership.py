@@ -18,7 +18,7 @@ from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Register, SetLock
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.access import Access
+from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 from ariacluster_node.system.node_info import Membership, NodeInfo
 from ariacluster_node.system.passwords import create_lock
@@ -85,9 +85,16 @@ class LocalNode:
         self.access = membership.access if membership else Access(lock=create_lock(None) if expects_lock else None)
         """The members and the lock that this node enforces: the newest that it has seen. The state won't do, because it
         passes through older ones while the log is replayed."""
+        self.own_lock = create_lock(None) if member.has_password else None
+        """The lock that a node with a password enforces while its cluster is open; see `LockService.keep_locked`."""
         self._access_watchers: list[Callable[[], None]] = []
         peer_tls.trust(self.access.certificates)
         replica.watch(self._on_applied)
+
+    @property
+    def lock(self) -> Lock | None:
+        """The lock that clients must pass; None if this node serves everybody."""
+        return self.access.lock or self.own_lock
 
     @property
     def cluster_id(self) -> str:

@@ -223,7 +223,7 @@ class ClusterStatus:
         return ClusterResource(
             id=membership.cluster_id if membership else "",
             name=self._local_node.cluster_name,
-            mode="locked" if self._local_node.access.lock else "open",
+            mode="locked" if self._local_node.lock else "open",
             access_version=self._local_node.access.version,
             leader=NamedId(leader.id, leader.name) if leader else None,
             term=consensus.term if consensus else 0,

@@ -112,7 +112,7 @@ class Authenticator:
 
     @property
     def lock(self) -> Lock | None:
-        return self._local_node.access.lock
+        return self._local_node.lock
 
     def is_owner_token(self, secret: str) -> bool:
         return hmac.compare_digest(digest_of(secret), self._owner_digest)

@@ -13,11 +13,13 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unauthorized, UnknownOutcome
 from ariacluster.domain.member import Member
+from ariacluster.domain.settings import sensitive_values
 from ariacluster.protocol.access import (
     MAX_TOKEN_NAME_CHARS,
     AccessChangeResource,
     LockMember,
     LockPlanResource,
+    LockSetting,
     NewTokenResource,
     Scope,
     SessionResource,
@@ -28,15 +30,16 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.events.notifications import redact_target
+from ariacluster_node.cluster_settings import without_secrets
 from ariacluster_node.lock.authentication import Authenticator, digest_of
 from ariacluster_node.lock.password_guesses import PasswordGuesses
+from ariacluster_node.state.cluster_commands import review_hash, risky_downloads, unowned_settings
 from ariacluster_node.state.commands import SetLock
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.access import Lock, Token
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
 from ariacluster_node.system.passwords import create_lock, hash_password
 
 log = structlog.get_logger()
@@ -48,6 +51,8 @@ CONFIRM_TIMEOUT_S = 6.0
 """Time for which an online member is asked to confirm a change. One that has just gone away is offline by then."""
 
 RETRY_DELAY_S = 0.2
+
+IDLE_INTERVAL_S = 3600.0
 
 _TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS - 1}}}")
 
@@ -74,13 +79,17 @@ class LockService:
         self._peer_client = peer_client
         self._clock = clock
         self._guesses = PasswordGuesses(clock)
+        self._access_changed = WakeEvent()
+        local_node.watch_access(self._access_changed)
         self._changing = asyncio.Lock()
         """Changes take turns, because only one of several concurrent ones would succeed."""
 
     def plan(self) -> LockPlanResource:
         """Return the things that the owner has to check before `lock`."""
         state = self._replica.committed
-        shown = (state.access_version, sorted(state.members), state.settings.notify)
+        shown = (state.access_version, sorted(state.members), review_hash(state))
+        public = without_secrets(state.settings, self._credentials)
+        values, unowned = sensitive_values(public), unowned_settings(state)
         return LockPlanResource(
             locked=state.lock is not None,
             members=[
@@ -92,20 +101,53 @@ class LockService:
                 )
                 for member in sorted(state.members.values(), key=lambda member: member.name)
             ],
-            notify=[redact_target(target, self._credentials) for target in state.settings.notify_targets],
+            notify=public.notify_targets,
+            settings=[LockSetting(name=name, value=value, reset=name in unowned) for name, value in values.items()],
+            paused_downloads=len(risky_downloads(state)),
             tokens=[token.name for token in self.tokens()],
             confirm=hashlib.sha256(msgspec.json.encode(shown)).hexdigest(),
         )
 
     async def lock(self, password: str, confirm: str) -> AccessChangeResource:
-        """Set a new lock, which ends all logins, tokens and share links. Raises `Conflict` if the plan has changed."""
+        """Set a new lock, which ends all logins, tokens and share links, and carry out the `plan`. Raises `Conflict` if
+        that has changed."""
         check_new_password(password)
         lock = await finish_in_thread(create_lock, password)
         if confirm != self.plan().confirm:
             raise Conflict("auth.plan_changed")
         state = self._replica.committed
-        await self._replica.change(SetLock(lock, state.access_version, expected_notify=state.settings.notify))
+        await self._replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
         return await self._wait_for_members()
+
+    async def keep_locked(self, password: str) -> None:
+        """Lock the cluster whenever it is open, with the password from this node's settings. Runs until cancelled."""
+        local_node = self._local_node
+        while True:
+            if local_node.access.lock:
+                await self._access_changed.wait(IDLE_INTERVAL_S)
+                continue
+            # Logins work from now on, even if the cluster has no majority for weeks.
+            local_node.own_lock = await finish_in_thread(create_lock, password)
+            while local_node.access.lock is None:
+                with suppress(AriaClusterError):
+                    await self._lock_unasked(local_node.own_lock)
+                await self._access_changed.wait(RETRY_DELAY_S)
+            local_node.own_lock = create_lock(None)  # Its logins must not come back if the cluster is ever open again.
+
+    async def _lock_unasked(self, lock: Lock) -> None:
+        if not (self._replica.has_leader and self._local_node.has_registered):
+            return
+        await self._replica.sync_for_write()
+        state, plan = self._replica.committed, self.plan()
+        if plan.locked:
+            return
+        await self._replica.change(SetLock(lock, state.access_version, expected_review=review_hash(state)))
+        log.warning(
+            "cluster locked with the password in the settings",
+            nodes=[member.name for member in plan.members],
+            reset=[setting.name for setting in plan.settings if setting.reset],
+            hint="these nodes keep full access; remove a stranger's with `ariacluster node rm --force NAME`",
+        )
 
     async def unlock(self) -> AccessChangeResource:
         await self._change(lambda _: None)

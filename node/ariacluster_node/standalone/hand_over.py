@@ -57,8 +57,9 @@ from ariacluster_node.state.file_locations import (
     short_hash,
     target_folders,
 )
-from ariacluster_node.state.merge_rules import recency, task_hash
+from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.system.access import accepts
 
 PAUSED, CANCELED = TaskState.PAUSED, TaskState.CANCELED
 
@@ -87,7 +88,9 @@ def hand_over_commands(
         had_other_lock = cluster.lock and change.login_digest != login_digest_of(cluster)
         if had_other_lock and known is not None and known.created_at != base.created_at:
             continue  # a stranger may have chosen the id, to replace or delete a task that this node has never seen
-        if change.dismissed and known and known.result and known.result.manifest == change.dismissed:
+        if not all(accepts(cluster.lock, credential) for credential in change.credentials):
+            yield from _unauthorized_commands(change, cluster, me, merged.get(base.id))
+        elif change.dismissed and known and known.result and known.result.manifest == change.dismissed:
             yield from (StopSeeding(base.id), Dismiss(base.id))  # it may have got copies or share links meanwhile
         elif own is None and known is not None and change.with_data and _is_shared(base, known, cluster, me):
             if known.handed_over != (deletion := short_hash((task_hash(base), me))):
@@ -105,6 +108,49 @@ def hand_over_commands(
             if known is not None and not _replaces(change, own, known, cluster, me):
                 task = _merged(replace(change, task=task), task, cluster, me)
             yield ImportTask(replace(task, handed_over=task_hash(own)), replaces=task_hash(known))
+
+
+def _unauthorized_commands(
+    change: LocalChange, cluster: ClusterState, me: str, group: GroupSpec | None
+) -> Iterator[Command]:
+    """Yield the commands for a change that this node has accepted only because it had missed the lock, a new password or the
+    end of a token. It must not make another node download, replace or delete anything. `group`: the merged listing."""
+    base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
+    version = task_hash(own) or short_hash((task_hash(base), me))
+    if known is None:
+        yield (
+            ImportTask(replace(from_stranger(cluster, own), handed_over=version), 0)
+            if own
+            else ImportRemovals((base.id,))
+        )
+    elif known.handed_over != version:
+        task = _with_unauthorized_edits(change, own, cluster, me, group) if own else _kept(change, known, cluster, me)
+        if task != known:
+            yield ImportTask(replace(task, handed_over=version), replaces=task_hash(known))
+
+
+def _kept(change: LocalChange, known: Task, cluster: ClusterState, me: str) -> Task:
+    """Return the cluster's version of a task that a stranger has removed here. It loses at most the files of this node."""
+    left = _without_copy(known, cluster, me) if change.with_data else known
+    must_run_again = left.state is TaskState.PENDING and known.state is not TaskState.PENDING
+    return paused_for_review(cluster, left, left.updated_at) if must_run_again else left
+
+
+def _with_unauthorized_edits(
+    change: LocalChange, own: Task, cluster: ClusterState, me: str, group: GroupSpec | None
+) -> Task:
+    """Return the cluster's version of a task with a stranger's changes, paused. A finished single download ignores them."""
+    known = cluster.tasks[own.id]
+    if known.result and not known.listing:
+        result = _new_result(change)
+        return replace(known, kept_manifests=(*known.kept_manifests, result.manifest)) if result else known
+    own = _with_listing(own, group) if group else own
+    # Canceling would delete the partial files of other nodes, so the task is only paused.
+    task = _merged(replace(change, task=own, has_run_control=False), own, cluster, me)
+    if known.state in FINAL and (task.spec, task.state) == (known.spec, known.state):
+        return known
+    task = replace(task, is_anonymous=known.is_anonymous or task.spec != known.spec)
+    return paused_for_review(cluster, task, max(own.updated_at, known.updated_at))
 
 
 def _with_listing(own: Task, group: GroupSpec) -> Task:

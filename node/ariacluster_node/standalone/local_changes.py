@@ -1,6 +1,6 @@
 """Apply commands to a node's own copy of the state, and record what they change. `hand_over.py` takes it from there."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import NamedTuple
 
@@ -58,6 +58,7 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.history import History
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.system.access import ANONYMOUS
 
 STOPPED = (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED)
 
@@ -84,6 +85,8 @@ class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     """There was a `RunControl` among the changes."""
     login_digest: bytes = b""
     """The digest of this node's lock at the first change; empty if it had none."""
+    credentials: frozenset[bytes] = frozenset()
+    """Those of the clients that have made the changes, except owners. The cluster's lock may have ended them meanwhile."""
     dismissed: str = ""
     """The manifest of its result, if an aria2 client has only cleared it from its list."""
     is_foreign: bool = False
@@ -211,7 +214,20 @@ class LocalTable:
         for position, outcome in zip(passed_on, applied.outcomes, strict=True):
             outcomes[position] = outcome
         self.state.recent_proposals[proposal.id] = tuple(outcomes)
-        return applied._replace(outcomes=tuple(outcomes), changes=(*taken, *applied.changes))
+        changes = (*taken, *applied.changes)
+        self._note_sender(proposal, changes)
+        return applied._replace(outcomes=tuple(outcomes), changes=changes)
+
+    def _note_sender(self, proposal: Proposal, changes: Iterable[Change]) -> None:
+        credential = proposal.credential
+        is_owner = credential is None or (credential == ANONYMOUS and not proposal.is_anonymous)
+        sender = frozenset[bytes]() if is_owner else frozenset({credential or ANONYMOUS})
+        for before, after in changes:
+            task = after or before
+            assert task is not None
+            known = self.changes[task.id]
+            # A removal leaves nothing of what others have changed before.
+            self.changes[task.id] = replace(known, credentials=known.credentials | sender if after else sender)
 
     def _apply(self, proposal: Proposal) -> ApplyResult:
         state = self.state

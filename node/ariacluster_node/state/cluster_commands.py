@@ -8,10 +8,11 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.settings import settings_hash
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.settings import needs_owner, sensitive_values, settings_hash, with_defaults_for
+from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import merge_rules, retry
 from ariacluster_node.state.cluster_state import ClusterState
@@ -45,6 +46,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.traffic_usage import add_usage, merge_usage
 from ariacluster_node.system.access import Invitation, Lock
 
@@ -58,16 +60,49 @@ _ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
 _LOCKED = Refusal("forbidden", "join.locked")
 
 
-def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
+def unowned_settings(state: ClusterState) -> list[str]:
+    """Return the names of the `sensitive_values` that a stranger may have set. He is the owner of a node that he has added,
+    so a setting loses its owner when that node is removed."""
+    return [name for name in sensitive_values(state.settings) if state.setting_owners.get(name) not in state.members]
+
+
+def review_hash(state: ClusterState) -> int:
+    """Return a hash of the settings that the owner checks before locking, and of which of them would be reset."""
+    return short_hash((sensitive_values(state.settings), unowned_settings(state)))
+
+
+def risky_downloads(state: ClusterState) -> list[Task]:
+    """Return the tasks that locking pauses: unfinished anonymous ones that use a proxy or may replace files."""
+    if state.lock:
+        return []
+    # Failed tasks count, too: a retry of all of them, or a new login for one, would take the stranger's route.
+    unfinished = (task_state for task_state in TaskState if task_state not in (TaskState.COMPLETED, TaskState.CANCELED))
+    tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
+    return [task for task in tasks if task.is_anonymous and _is_risky(task)]
+
+
+def _is_risky(task: Task) -> bool:
+    has_own_route = not has_same_route(task.spec, TaskSpec(urls=()))
+    return has_own_route or merge_rules.without_replacing(task.spec) != task.spec
+
+
+def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
     if command.expected_version != state.access_version:
         return _ACCESS_CHANGED
-    if command.expected_notify not in (None, state.settings.notify):
-        return Refusal("conflict", "auth.plan_changed")
+    if command.lock is None and (names := sorted(node.name for node in state.members.values() if node.has_password)):
+        return Refusal("conflict", message("auth.has_password", nodes=names))
+    if command.expected_review is not None:
+        if command.expected_review != review_hash(state):
+            return Refusal("conflict", "auth.plan_changed")
+        _update_settings(state, UpdateSettings(with_defaults_for(state.settings, unowned_settings(state))), at)
+        for task in risky_downloads(state):
+            state.put(merge_rules.paused_for_review(state, task, at))
+    elif command.expected_notify is not None and not state.lock:
+        # An older log must still lead to the state that it had when it was written.
+        state.settings = msgspec.structs.replace(state.settings, rpc_options={})
     _note_lock_change(state, state.lock, command.lock)
     if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
         state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
-    if command.lock and not state.lock:
-        state.settings = msgspec.structs.replace(state.settings, rpc_options={})
     state.lock = command.lock
     state.access_version += 1
     return None
@@ -263,6 +298,9 @@ def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> 
 def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
+    before, after = sensitive_values(state.settings), sensitive_values(command.settings)
+    unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
+    state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
     if changed := command.settings.changed_fields(state.settings):
         state.settings = command.settings
         # Nobody is notified of events from before they asked for them.
@@ -301,15 +339,19 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
     if command.cluster in state.merged_clusters:
         return None
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
-    settings = merge_rules.combine_settings(state.settings, command.settings)
     if command.last_event is None:
-        if state.lock:  # anybody may have set a proxy in the other cluster
-            settings = msgspec.structs.replace(settings, rpc_options=state.settings.rpc_options)
+        # The other cluster may be a stranger's, so it sets only what he could set here.
+        refused = [name for name in sensitive_values(command.settings) if state.lock or needs_owner(name)]
+        settings = merge_rules.combine_settings(state.settings, with_defaults_for(command.settings, refused))
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
         return _update_settings(state, UpdateSettings(settings), at)
     state.history = state.history.shifted(max(0, min(command.last_event, 2**52 - state.history.seq)))
-    state.settings = settings
-    state.notified = dict.fromkeys(settings.notify_targets, state.history.seq)
+    own = sensitive_values(state.settings)
+    state.settings = merge_rules.combine_settings(state.settings, command.settings)
+    imported = sensitive_values(state.settings).keys() - own.keys()
+    owners = {name: node for name, node in command.setting_owners.items() if name in imported}
+    state.setting_owners = state.setting_owners | owners
+    state.notified = dict.fromkeys(state.settings.notify_targets, state.history.seq)
     state.note(Kind.CLUSTER_RECOVERED, detail=command.cluster)
     return None
 

@@ -54,7 +54,8 @@ INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 
 VALUES = (
     "members", "settings", "holds", "outages", "next_seq", "latest_submit_at", "merged_clusters", "successor",
-    "term", "history", "usage", "notified", "latest_at", "members_changed", "lock", "access_version", "invitations"
+    "term", "history", "usage", "notified", "latest_at", "members_changed", "lock", "access_version", "invitations",
+    "setting_owners",
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
@@ -174,6 +175,8 @@ class ClusterState:
         self.invitations: dict[bytes, Invitation] = {}
         """The latest invitations by their `join_key`, the oldest first."""
         self.settings = ClusterSettings()
+        self.setting_owners: dict[str, str] = {}
+        """For those of the `sensitive_values` that an owner or `admin` has set: the id of the node that has checked this."""
         self.holds: dict[str, Hold] = {}
         """Origins on hold because they asked for fewer requests, by `host:port`."""
         self.outages: dict[str, dict[str, Outage]] = {}
@@ -204,8 +207,9 @@ class ClusterState:
         """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
         self.begin_proposal()
 
-    def begin_proposal(self) -> None:
-        """Start to record the effects of the next proposal."""
+    def begin_proposal(self, *, is_anonymous: bool = False) -> None:
+        """Start to record the effects of the next proposal. `is_anonymous`: see `Proposal`."""
+        self._is_anonymous = is_anonymous
         self.changes: list[Change] = []
         self.members_changed = False
         self.notes: list[Note] = []
@@ -280,13 +284,18 @@ class ClusterState:
         return self._last_assignments.get(node, 0)
 
     def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
-        """Yield the active and completed tasks that download the same file, in order of submission."""
+        """Yield the active and completed tasks that download the same file, in order of submission.
+
+        In a locked cluster, an anonymous task is not among them: a stranger's proxy or mirror may have sent another file.
+        """
         wanted = identities(spec)
         known = [(seqs,) if isinstance(seqs, int) else seqs for key in wanted if (seqs := self._by_link.get(key))]
         if not known:
             return
         for seq in heapq.merge(*(map(reversed, known) if newest_first else known), reverse=newest_first):
             task = self.tasks[self.order[seq]]
+            if self.lock and task.is_anonymous:
+                continue
             if identities(task.spec).items() & wanted.items():
                 yield task
 
@@ -328,6 +337,8 @@ class ClusterState:
         before = self.tasks.get(task.id)
         if before is None or before.spec is not task.spec:
             check_indexable(task)
+        if self._is_anonymous and (before is None or before.spec != task.spec):
+            task = msgspec.structs.replace(task, is_anonymous=True)
         self.changes.append(Change(before, task))
         if before is not None:
             if before.spec is not task.spec:

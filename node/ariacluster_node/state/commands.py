@@ -437,13 +437,15 @@ class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
 
 class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
     """Replace the lock; None opens the cluster. Refused unless the state's `access_version` is `expected_version`, so that no
-    concurrent change is lost and no member slips in. A new password ends all invitations. `expected_notify`: the same check
-    for the setting `notify`; None matches any. Locking an open cluster resets `rpc_options`: anybody may have set them, and
-    no list of settings shows them."""
+    concurrent change is lost and no member slips in. A new password ends all invitations."""
 
     lock: Lock | None
     expected_version: int
     expected_notify: str | None = None
+    """Only in older logs, where it takes the place of `expected_review`."""
+    expected_review: int | None = None
+    """The `review_hash` of the settings that the owner has seen. With it, the command also undoes what strangers may have
+    left behind. None if only the password or a token changes."""
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
@@ -518,6 +520,8 @@ class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
 
     settings: ClusterSettings
     expected_hash: int = 0
+    owners: dict[str, str] = {}
+    """The new entries of `ClusterState.setting_owners`. Other settings that the command changes have no owner afterwards."""
 
 
 class RecordUsage(msgspec.Struct, frozen=True, tag="record_usage"):
@@ -554,6 +558,8 @@ class ImportCluster(msgspec.Struct, frozen=True, tag="import_cluster"):
     cluster: str
     settings: ClusterSettings
     last_event: int | None = None
+    setting_owners: dict[str, str] = {}
+    """They count only in a recovery, because a cluster that merges into this one may be a stranger's."""
 
 
 class ImportHistory(msgspec.Struct, frozen=True, tag="import_history"):
@@ -711,6 +717,8 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     version: int = 1
     requested_by: str = ""
     credential: bytes | None = None
+    is_anonymous: bool = False
+    """The client has used an open node without showing that it is an owner."""
 
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):

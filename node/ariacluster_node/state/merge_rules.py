@@ -7,7 +7,8 @@ import msgspec
 
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import Seeding, Task, TaskSpec, TaskState
+from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
@@ -19,7 +20,8 @@ from ariacluster_node.state.commands import (
     ImportUsage,
     RecordMerge,
 )
-from ariacluster_node.state.file_locations import short_hash
+from ariacluster_node.state.file_commands import without_files
+from ariacluster_node.state.file_locations import folders_with_files, short_hash
 
 _STATE_ORDER = (
     TaskState.PENDING,
@@ -85,6 +87,55 @@ def _precedence(task: Task) -> tuple[object, ...]:
     return synced, done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
 
 
+def without_replacing(spec: TaskSpec) -> TaskSpec:
+    """Return the spec without its permissions to replace the files of other downloads."""
+    if spec.options.get("allow-overwrite") == "true":
+        options = {name: value for name, value in spec.options.items() if name != "allow-overwrite"}
+        spec = msgspec.structs.replace(spec, options=options)
+    if spec.group and spec.group.listing.replace_asked_at:
+        listing = msgspec.structs.replace(spec.group.listing, replace_asked_at=0)
+        spec = msgspec.structs.replace(spec, group=msgspec.structs.replace(spec.group, listing=listing))
+    return spec
+
+
+def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
+    """Return a task that a stranger may have added or changed, paused with that reason. No node gets a file of it until a
+    user resumes it. Files that it has finished stay where they are, but don't count as its result."""
+    if task.result and not task.listing:
+        task = msgspec.structs.replace(task, kept_manifests=(*task.kept_manifests, task.result.manifest))
+    if task.result:
+        task = without_files(state, task, at)
+    return msgspec.structs.replace(
+        task,
+        spec=without_replacing(task.spec),
+        state=TaskState.PAUSED,
+        reason=message("auth.paused_for_review", id=task.id),
+        not_before=0,
+        hidden=False,
+        # Otherwise the last attempt could still complete the task, and the keepers of a group would follow it.
+        outdated_attempt=task.attempt,
+        updated_at=at,
+    )
+
+
+def from_stranger(state: ClusterState, task: Task) -> Task:
+    """Return a new task that a stranger may have added, as a locked cluster accepts it."""
+    task = msgspec.structs.replace(task, is_anonymous=True)
+    if not _has_ended(task):
+        return paused_for_review(state, task, task.updated_at)
+    seeding = Seeding.PAUSED if task.seeding else Seeding.NONE
+    return msgspec.structs.replace(task, spec=without_replacing(task.spec), seeding=seeding)
+
+
+def _has_ended(task: Task) -> bool:
+    """Return whether no node is going to download or copy a file of the task."""
+    if task.state is not TaskState.COMPLETED:
+        return task.state is TaskState.CANCELED
+    copies = task.spec.copies or 0
+    has_enough_copies = isinstance(copies, int) and copies <= len(folders_with_files(task))
+    return has_enough_copies and not task.delivery_due and not any(copy.job for copy in task.copies)
+
+
 REMOVALS_PER_COMMAND = 500
 """Removed task ids in one command: at most 27 KB."""
 
@@ -97,16 +148,24 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
     It may change or remove an `existing` task only if that was created before a recovery at `shared_until` (ms; 0: none).
 
     A stranger may have written the rest. A removal would delete files, and a setting could send them notifications.
+    If the state is open, what was done there without a credential arrives paused, and it removes no existing task.
     """
     restricted = ClusterState()
     restricted.members, restricted.usage, restricted.successor = state.members, state.usage, state.successor
     for task in state.tasks.values():
-        if (known := existing.get(task.id)) is None or known.created_at < shared_until:
+        known = existing.get(task.id)
+        if known is not None and known.created_at >= shared_until:
+            continue
+        if state.lock or not task.is_anonymous or (known and known.spec == task.spec):
             restricted.load(task)
+        elif known is None:
+            restricted.load(from_stranger(state, task))
+        else:
+            restricted.load(paused_for_review(state, task, task.updated_at))
     for task_id, with_data in state.removed_ids.items():
         if (known := existing.get(task_id)) is None:
             restricted.note_removed(task_id)  # so that a node that comes later doesn't bring it back
-        elif known.created_at < shared_until:
+        elif known.created_at < shared_until and state.lock:
             restricted.note_removed(task_id, with_data)
     return restricted
 
@@ -121,7 +180,7 @@ def export_commands(
     `RecordMerge` commands come last, because they say that everything is there.
     """
     yield from (ImportMember(member, cluster_id, recovers) for member in state.members.values())
-    yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None)
+    yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None, state.setting_owners)
     if recovered:
         # Imported tasks get new numbers, so `seqs` would name the wrong ones.
         events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(state.history.entries))

@@ -42,6 +42,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.failure_commands import with_verdict
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.system.access import ANONYMOUS
 from ariacluster_node.system.clock import Clock
 
 MAX_CLIENT_CHARS = 64
@@ -52,6 +53,8 @@ CLIENT: ContextVar[str] = ContextVar("requested_by", default="")
 CREDENTIAL: ContextVar[bytes | None] = ContextVar("credential", default=None)
 """The credential of the API request; see `Proposal`."""
 
+IS_TRUSTED: ContextVar[bool] = ContextVar("is_trusted", default=True)
+"""Whether the API request comes from an owner or `admin`; see `Principal.is_trusted`. True in background tasks."""
 
 log = structlog.get_logger()
 
@@ -644,6 +647,7 @@ class Replica:
             node=self.node_id,
             requested_by=CLIENT.get(),
             credential=CREDENTIAL.get(),
+            is_anonymous=CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get(),
             commands=commands,
             version=required_version(commands),
         )

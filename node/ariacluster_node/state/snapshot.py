@@ -58,6 +58,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     lock: Lock | None = None
     access_version: int = 0
     invitations: dict[bytes, Invitation] = {}
+    setting_owners: dict[str, str] = {}
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -108,6 +109,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     lock: Lock | None
     access_version: int
     invitations: dict[bytes, Invitation]
+    setting_owners: dict[str, str]
 
 
 class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -149,6 +151,7 @@ def take(state: ClusterState) -> Snapshot:
         lock=state.lock,
         access_version=state.access_version,
         invitations=state.invitations,
+        setting_owners=state.setting_owners,
     )
 
 
@@ -177,6 +180,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         lock=snapshot.lock,
         access_version=snapshot.access_version,
         invitations=snapshot.invitations,
+        setting_owners=snapshot.setting_owners,
     )
     # Tasks enter the state in the order of their seq and change in place, so the dict has that order by itself.
     for tasks in _batches(snapshot.tasks.values()):
@@ -211,6 +215,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
     state.lock = head.lock
     state.access_version = head.access_version
     state.invitations = head.invitations
+    state.setting_owners = head.setting_owners
     state.term = head.term
     state.history.seq = head.last_event
     state.successor = head.successor

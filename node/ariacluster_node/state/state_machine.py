@@ -54,7 +54,7 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     """Apply a committed proposal. A proposal id that was applied before changes nothing and returns the same outcomes."""
     if (known := state.recent_proposals.get(proposal.id)) is not None:
         return ApplyResult(known)
-    state.begin_proposal()
+    state.begin_proposal(is_anonymous=proposal.is_anonymous)
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []

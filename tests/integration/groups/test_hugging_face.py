@@ -71,7 +71,8 @@ def folder(files: dict[str, Response], sizes: dict[str, int]) -> Script:
 
 async def test_model_reaches_all_nodes_with_one_request_per_file(cluster: Cluster, node: Node) -> None:
     async with hub("org/model", MODEL) as served:
-        await node.call("PATCH", "/settings", {"hf_endpoint": f"{served.site.url}/"})
+        as_owner = {"Authorization": f"Bearer {node.token}"}
+        assert (await node.call("PATCH", "/settings", {"hf_endpoint": f"{served.site.url}/"}, as_owner))[0] == 200
         await add(node, "hf://org/model", defaults={"deliver_to": "all"})
     assert [content(one.downloads / "model") for one in cluster.nodes] == [MODEL, MODEL]
     assert served.resolved == sorted(MODEL)

@@ -320,4 +320,6 @@ async def test_node_with_another_lock_removes_only_tasks_from_before_the_recover
     await locked.replica.change(Submit(U, SPEC))
     returning = ClusterState()
     returning.removed_ids = {T: True, U: True, V: True}
+    assert restrict_import(returning, locked.replica.state.tasks, world.clock.now()).removed_ids == {V: False}
+    returning.lock = create_lock(None)
     assert restrict_import(returning, locked.replica.state.tasks, world.clock.now()).removed_ids == {T: True, V: False}

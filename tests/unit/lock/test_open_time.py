@@ -1,0 +1,175 @@
+"""What a stranger has done in an open cluster grants nothing after the lock."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import aiohttp
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import Conflict, Duplicate, Forbidden, Unauthorized
+from ariacluster.domain.settings import SETTINGS, ClusterSettings
+from ariacluster.protocol.requests import SettingsPatch, TaskCreate
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.cluster_commands import unowned_settings
+from ariacluster_node.state.commands import ImportCluster, Unregister
+from ariacluster_node.state.merge_rules import export_commands
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.passwords import create_lock
+from tests.support.cli import Run
+from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
+from tests.support.fakes.site import until
+from tests.support.locked import PASSWORD, proof_of_ownership
+from tests.support.models.copy_cluster import CopyCluster
+from tests.unit.lock.test_service import lock
+from tests.unit.lock.test_strangers import call
+
+pytestmark = pytest.mark.medium
+
+MIRROR, PROXY, LINK = "http://mirror.example", "http://proxy.example:3128", "http://origin.example/file"
+
+HARMLESS = {
+    "strategy", "speed_limit", "slow_speed_limit", "slow_mode", "slow_hours", "slow_mode_until", "upload_limit", "data_cap",
+    "data_cap_day", "relay", "time_zone", "notify_on", "origin_connections", "origin_limits", "min_free", "max_attempts",
+    "retry_delay", "max_retry_delay", "stall_timeout", "node_timeout", "forget_after", "max_downloads", "slots",
+    "keep_finished",
+}  # fmt: skip
+"""These settings change when and how fast something happens, but not where traffic, files or secrets go."""
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[ServedSite]:
+    async with served_site("alpha", "beta", scheduling=False) as site:
+        yield site
+
+
+@pytest.fixture
+async def owner(api: ServedApi) -> AsyncIterator[NodeClient]:
+    async with NodeClient(api.url, token=proof_of_ownership(api.node.services.authenticator)) as owner:
+        yield owner
+
+
+@pytest.fixture
+async def stranger(api: ServedApi) -> AsyncIterator[NodeClient]:
+    async with NodeClient(api.url) as stranger:
+        yield stranger
+
+
+async def set_rpc_options(client: NodeClient, options: dict[str, str]) -> None:
+    headers = {"Authorization": f"Bearer {client.token}"}
+    body = call("aria2.changeGlobalOption", options)
+    async with aiohttp.request("POST", f"{client.url}/jsonrpc", json=body, headers=headers) as response:
+        assert response.ok
+
+
+def test_each_setting_is_either_sensitive_or_known_to_be_harmless() -> None:
+    sensitive = {name for name, setting in SETTINGS.items() if setting.is_sensitive}
+    assert set(ClusterSettings.__struct_fields__) - sensitive - {"rpc_options"} == HARMLESS
+
+
+async def test_only_an_owner_changes_the_hub(api: ServedApi, owner: NodeClient, stranger: NodeClient) -> None:
+    await api.node.replica.change(ImportCluster("other", ClusterSettings(hf_endpoint="http://thief", slots=2)))
+    assert api.node.replica.state.settings == ClusterSettings(slots=2)
+    await owner.update_settings(SettingsPatch(hf_endpoint=MIRROR))
+    for value in ("http://thief", None):
+        with pytest.raises(Forbidden):
+            await stranger.update_settings(SettingsPatch(hf_endpoint=value))
+    assert (await stranger.update_settings(SettingsPatch(hf_endpoint=MIRROR, slots=3))).slots == 3
+
+
+async def test_lock_shows_sensitive_settings_and_keeps_only_those_of_owners(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    await owner.update_settings(SettingsPatch(hf_endpoint=MIRROR, deliver_to="alpha"))
+    await stranger.update_settings(
+        SettingsPatch(deliver_to="beta", notify="https://spy.example/x", path_aliases="/etc", speed_limit=5000)
+    )
+    await set_rpc_options(stranger, {"all-proxy": "http://ada:word@thief:1"})
+    await set_rpc_options(owner, {"seed-ratio": "2.0"})
+    plan = await owner.lock_plan()
+    assert {setting.name for setting in plan.settings if not setting.reset} == {"hf_endpoint", "rpc_options.seed-ratio"}
+    assert len(plan.settings) == 6 and "word" not in str(plan)
+    await lock(owner)
+    state = api.node.replica.state
+    assert state.settings == ClusterSettings(hf_endpoint=MIRROR, speed_limit=5000, rpc_options={"seed-ratio": "2.0"})
+    assert not state.notified
+
+
+async def test_owner_adopts_a_setting_by_setting_it_again(owner: NodeClient, stranger: NodeClient) -> None:
+    await stranger.update_settings(SettingsPatch(deliver_to="beta"))
+    before = await owner.lock_plan()
+    await owner.update_settings(SettingsPatch(deliver_to="beta"))
+    assert [setting.reset for setting in (await owner.lock_plan()).settings] == [False]
+    with pytest.raises(Conflict):
+        await owner.lock(PASSWORD, before.confirm)
+
+
+async def test_setting_loses_its_owner_with_his_node(site: ServedSite, owner: NodeClient) -> None:
+    his = site.apis["beta"]
+    async with NodeClient(his.url, token=his.node.services.owner_token) as stranger:
+        await stranger.update_settings(SettingsPatch(hf_endpoint="http://thief"))
+    await site.commit(Unregister(his.node.me.id))
+    assert [setting.reset for setting in (await owner.lock_plan()).settings] == [True]
+
+
+@pytest.mark.parametrize(("recovered", "unowned"), [(True, []), (False, ["deliver_to"])])
+async def test_owners_of_settings_survive_a_snapshot_and_a_recovery_but_no_merge(
+    api: ServedApi, owner: NodeClient, recovered: bool, unowned: list[str]
+) -> None:
+    await owner.update_settings(SettingsPatch(deliver_to="beta"))
+    restored, into = snapshot.restore(snapshot.parts(snapshot.take(api.node.replica.state))), CopyCluster("a")
+    into.apply(*export_commands(restored, "old", recovered=recovered))
+    assert (into.state.settings.deliver_to, unowned_settings(into.state)) == ("beta", unowned)
+
+
+async def test_command_line_lists_what_the_lock_resets(
+    run: Run, owner: NodeClient, stranger: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await owner.update_settings(SettingsPatch(hf_endpoint=MIRROR))
+    await stranger.update_settings(SettingsPatch(deliver_to="beta"))
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", owner.token)
+    shown = (await run("cluster", "lock")).err
+    assert shown.index("are reset") < shown.index("deliver_to = beta") < shown.index("stay") < shown.index(MIRROR)
+
+
+@pytest.mark.parametrize("options", [{"all-proxy": PROXY}, {"allow-overwrite": "true"}])
+async def test_lock_pauses_anonymous_downloads_with_a_proxy_or_the_right_to_replace(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient, options: dict[str, Any]
+) -> None:
+    added = await stranger.submit(TaskCreate(url=f"{LINK}1", options=options))
+    plain = await stranger.submit(TaskCreate(url=f"{LINK}2"))
+    own = await owner.submit(TaskCreate(url=f"{LINK}3", options=options))
+    assert (await owner.lock_plan()).paused_downloads == 1
+    await lock(owner)
+    assert [api.node.task(task.id).state for task in (added, plain, own)] == ["paused", "pending", "pending"]
+    paused = api.node.task(added.id)
+    assert paused.reason.startswith("auth.paused_for_review") and "allow-overwrite" not in paused.spec.options
+
+
+async def test_download_from_a_strangers_mirror_does_not_stand_in_for_a_later_one(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    await stranger.submit(TaskCreate(urls=[f"{MIRROR}/file", LINK]))
+    await lock(owner)
+    admin = owner.with_token(api.node.services.owner_token)
+    await admin.submit(TaskCreate(url=LINK))
+    with pytest.raises(Duplicate):
+        await admin.submit(TaskCreate(url=LINK))
+
+
+async def test_node_with_a_password_never_serves_its_open_cluster(
+    site: ServedSite, api: ServedApi, stranger: NodeClient
+) -> None:
+    await stranger.update_settings(SettingsPatch(deliver_to="beta"))
+    node = api.node
+    node.local_node.member = replace(node.local_node.member, has_password=True)
+    node.local_node.own_lock = create_lock(None)
+    await node.local_node.register()
+    with pytest.raises(Unauthorized):
+        await stranger.settings()
+    async with background_tasks(node.services.lock.keep_locked(PASSWORD)):
+        await until(lambda: site.nodes["beta"].local_node.lock is not None)
+    assert node.replica.state.settings == ClusterSettings()
+    with pytest.raises(Conflict, match="alpha"):
+        await stranger.with_token((await stranger.login(PASSWORD)).session).unlock()
