@@ -372,6 +372,19 @@ def join_address(text: str) -> str:
     return f"{host}:{port}{code}"
 
 
+def parse_join_target(text: str) -> tuple[str, str]:
+    """Return `HOST:PORT` and the invitation code in what a user has entered for `join`. Both may be empty.
+
+    People also paste the whole command of an invitation, or the URL of a node's API. Raises `ConfigError`.
+    """
+    words = [word.strip("'\"`") for word in text.split()]
+    if "join" in words[:-1]:
+        words = [words[words.index("join") + 1]]
+    target = " ".join(words).removeprefix("http://").rstrip("/")
+    address, _, code = join_address(target).partition("/") if target else ("", "", "")
+    return address, code
+
+
 def _is_host(host: str) -> bool:
     if not host.startswith("["):
         return re.fullmatch(r"[\w.-]+", host) is not None

@@ -34,6 +34,7 @@ ALIASES = "The commands of the original Aria Cluster still work: create (add), t
 
 COMMANDS = {
     "up": "Start a node on this machine.",
+    "join": "Join the cluster of another machine.",
     "ui": "Open the web app as the owner, with a link that works once.",
     "status": "Show the leader, the nodes and the number of tasks.",
     "add": "Add downloads: one task per URL, file or line of a list.",
@@ -42,7 +43,7 @@ COMMANDS = {
     "node": "List, drain, configure and remove nodes.",
     "events": "Show the history of the cluster, and new events.",
     "settings": "Show and change the settings of the cluster.",
-    "cluster": "Show, lock, merge or recover the cluster.",
+    "cluster": "Show, lock or recover the cluster.",
     "token": "Create and revoke the tokens of a locked cluster.",
     "service": "Run a node with systemd.",
     "doctor": "Find problems with this machine and its network.",

@@ -1,4 +1,4 @@
-"""The settings of a node as options of `up`, `service install` and `doctor`."""
+"""The settings of a node as options of `up`, `join`, `service install` and `doctor`."""
 
 import inspect
 from collections.abc import Callable, Collection, Iterator
@@ -76,6 +76,20 @@ def given_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Return the settings that the command line has set."""
     given = {name: value for name, value in options.items() if value is not None}
     return given | {"tags": node_settings.parse_tags(given["tags"])} if "tags" in given else given
+
+
+def as_arguments(options: dict[str, Any]) -> list[str]:
+    """Return the options that the command line has set, as arguments for `ariacluster up`."""
+    arguments = []
+    for name, value in options.items():
+        option = "tag" if name == "tags" else name.replace("_", "-")
+        if isinstance(value, bool):
+            arguments.append(f"--{option}" if value else f"--no-{option}")
+        elif isinstance(value, list):
+            arguments += [f"--{option}={item}" for item in value]
+        elif value is not None:
+            arguments.append(f"--{option}={value}")
+    return arguments
 
 
 def _parameters(shown: Collection[str]) -> Iterator[inspect.Parameter]:

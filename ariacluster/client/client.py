@@ -30,13 +30,13 @@ from ariacluster.protocol.access import (
     TokenResource,
 )
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
+from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
     DrainRequest,
     HomeRequest,
     ImportRequest,
-    MergeRequest,
     MoveRequest,
     NodePatch,
     RecoverRequest,
@@ -315,11 +315,10 @@ class NodeClient:
         response = await self._transport.call("POST", routes.CLUSTER_INVITATIONS, idempotent=False)
         return self._transport.decode(response, InvitationResource)
 
-    async def merge(self, into: str = "", *, code: str = "", access_version: int | None = None) -> ClusterResource:
-        """Merge the cluster into another one with the same name; see `MergeRequest`. Returns after the merge."""
-        return await self._change_cluster(
-            routes.CLUSTER_MERGE, MergeRequest(into=into, code=code, access_version=access_version)
-        )
+    async def join(self, target: str = "", *, confirm: str = "") -> JoinResource:
+        """Join another cluster, or return what has to happen first; see `JoinBody`. Needs the owner or `admin`."""
+        body = JoinBody(target=target, confirm=confirm)
+        return await self._patient().send("POST", routes.CLUSTER_JOIN, body, JoinResource, idempotent=False)
 
     async def recovery(self) -> RecoveryResource:
         """Return the consequences of `recover`, and the code that confirms it."""
@@ -333,7 +332,7 @@ class NodeClient:
         """Tell a laptop whether the network that it is on is home. Raises `Forbidden` unless it is this machine."""
         return await self._transport.send("POST", routes.CLUSTER_HOME, HomeRequest(home=home), ClusterResource)
 
-    async def _change_cluster(self, path: str, body: MergeRequest | RecoverRequest) -> ClusterResource:
+    async def _change_cluster(self, path: str, body: RecoverRequest) -> ClusterResource:
         return await self._transport.send("POST", path, body, ClusterResource, idempotent=False)
 
     # -- tasks

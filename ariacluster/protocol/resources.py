@@ -608,7 +608,7 @@ class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InvitationResource(msgspec.Struct, frozen=True, kw_only=True):
-    """An invitation for one machine: run `command` there. It contains `code`, which a merge takes by itself."""
+    """An invitation for one machine: run `command` there. It contains `code`, which `POST /cluster/merge` takes by itself."""
 
     command: str
     code: str

@@ -5,16 +5,15 @@ import contextlib
 import os
 import signal
 import sys
-import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from typing import NoReturn
 
 from ariacluster.cli.command_groups import LazyCommand
-from ariacluster.cli.commands import up_doctor
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import TEMPORARY_NODE
 from ariacluster.cli.run import SIGNALS
+from ariacluster.cli.temporary_node import NodeEnded, own_command, stopped_afterwards, with_temporary_node
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
@@ -67,43 +66,15 @@ def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 async def download_once(for_node: Sequence[str], for_add: Sequence[str], output: Output) -> int:
     """Start a node, download with it, and stop it. Return the exit code."""
+
+    async def download(node: RunningNode) -> int:
+        command = await _add_command(node, for_add)
+        add = await asyncio.create_subprocess_exec(*command, env=os.environ | {TEMPORARY_NODE: "1"})
+        async with stopped_afterwards(add):
+            return await add.wait()
+
     output.note("Starting a node …")
-    with tempfile.TemporaryFile() as log:
-        # In its own session, the node doesn't get the terminal's Ctrl-C, so it outlives the progress view.
-        start = asyncio.create_subprocess_exec(
-            *_command("up", *for_node), stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-        )
-        async with _stopped_afterwards(await start) as process:
-            download = asyncio.create_task(_download_with_new_node(process.pid, for_add))
-            node_exit = asyncio.create_task(process.wait())
-            try:
-                await asyncio.wait([download, node_exit], return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                download.cancel()
-                await asyncio.wait([download])
-            if not download.cancelled():
-                return download.result()
-        log.seek(0)
-        raise Failed(log.read().decode(errors="replace").rstrip(), max(ExitCode.FAILED, await node_exit))
-
-
-async def _download_with_new_node(pid: int, for_add: Sequence[str]) -> int:
-    while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
-        await asyncio.sleep(POLL_INTERVAL_S)
-    command = await _add_command(found[0], for_add)
-    add = await asyncio.create_subprocess_exec(*command, env=os.environ | {TEMPORARY_NODE: "1"})
-    async with _stopped_afterwards(add):
-        return await add.wait()
-
-
-@contextlib.asynccontextmanager
-async def _stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncIterator[asyncio.subprocess.Process]:
-    try:
-        yield process
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.terminate()
-        await process.wait()
+    return await with_temporary_node(for_node, download)
 
 
 async def wait_until_ready(node: RunningNode) -> str:
@@ -127,11 +98,7 @@ async def wait_until_ready(node: RunningNode) -> str:
 async def _add_command(node: RunningNode, for_add: Sequence[str]) -> list[str]:
     node_id = await wait_until_ready(node)  # two machines may have the same name
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
-    return _command("--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add)
-
-
-def _command(*arguments: str) -> list[str]:
-    return [up_doctor.find("ariacluster") or "ariacluster", *arguments]
+    return own_command("--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add)
 
 
 def _replace_process(command: list[str]) -> NoReturn:
@@ -162,12 +129,12 @@ def main(arguments: Sequence[str]) -> int:
         return ExitCode.DONE
     for_node, for_add = split_arguments(arguments)
     if not for_add:
-        _replace_process(_command("up", *for_node))
+        _replace_process(own_command("up", *for_node))
     try:
         if not for_node and (running := local_nodes.running()):
             _replace_process(asyncio.run(_add_command(running[0], for_add)))
         return asyncio.run(_until_signal(for_node, for_add, Output()))
-    except Failed as error:
+    except (Failed, NodeEnded) as error:
         sys.stderr.write(f"{error}\n")
         return error.exit_code
     except KeyboardInterrupt:

@@ -38,6 +38,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
+from ariacluster_node.cluster.manual_join import ManualJoin
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -420,6 +421,9 @@ class Wiring:
             local_node=local_node,
             join_requests=self.join_requests,
             cluster_merge=self.cluster_merge,
+            manual_join=ManualJoin(
+                local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.join_requests
+            ),
             home_networks=self.home_networks,
             heartbeats=self.heartbeats,
             settings=SettingsService(replica, self.credentials, self.adapters.clock),

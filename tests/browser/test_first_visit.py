@@ -29,7 +29,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
                 await tab.goto(watched.url, wait_until="commit")
                 await expect(tab.get_by_text("Starting Aria Cluster …")).to_be_visible()
             steps = page.get_by_role("region", name="First steps")
-            await expect(steps).to_contain_text(f"ariacluster up --join {own.address}", timeout=LOAD_TIMEOUT_MS)
+            await expect(steps).to_contain_text(f"ariacluster join {own.address}", timeout=LOAD_TIMEOUT_MS)
             await expect(steps).to_contain_text(f"{own.port}/jsonrpc")
             await expect(page.locator(".ac-legend")).to_have_text(other.name)
             await expect(page.locator(".ac-chart-empty")).to_have_count(0)

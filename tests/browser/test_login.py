@@ -114,7 +114,7 @@ async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
         await expect(other.page).to_have_url(f"{url}/nodes?sort=cpu")
         await click(other.page, "Add a machine")
         await shows(other, "Add a machine")
-        assert f"--join {node.address}/" in await copy(other.page, "Copy command")
+        assert f"ariacluster join {node.address}/" in await copy(other.page, "Copy command")
 
         await click(owner.page, "Change password")
         await shows(owner, "Change password")

@@ -54,7 +54,7 @@ PLACEHOLDERS = {
 }
 
 ENDLESS = {
-    r"ariacluster up": "Press Ctrl-C",
+    r"ariacluster (up|join \S+/)": "Press Ctrl-C",
     r"status --watch": "nas",
     r"task watch": r"\.bin",
     r"task ls .*--watch": r"\w",
@@ -70,8 +70,6 @@ ANSWERS = {"ariacluster cluster lock": {r"\[y/N\]": "y"} | NEW_PASSWORD, "ariacl
 
 REFUSED = {
     r"node rm": "online",
-    r"cluster merge": "No such cluster",
-    r"cluster join 10": "reach",
     r"cluster recover": "nothing to recover",
     r"cluster home": "Only a laptop",
 }
@@ -341,7 +339,7 @@ async def test_security_guide(home: Home) -> None:
         shell = elsewhere if command.startswith("ariacluster up") else terminal
         output = await run_example(shell, command, "docs/security.md")
         if "cluster invite" in command:
-            await run_example(elsewhere, re.findall(r"ariacluster up --join \S+", output)[0])
+            await run_example(elsewhere, re.findall(r"ariacluster join \S+", output)[0])
         if "--tls-cert" in command:
             assert "https://example.org:8080" in output and "https://example.org:8443" in output
         if "cluster lock" in command:

@@ -197,7 +197,7 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
     await stranger.start("--join", used_invitation)
     assert await stranger.ended() == 2 and "already used" in await stranger.log_text()
     await stranger.start()
-    await logs(lab, stranger, "cluster invite` on one of its machines")
+    await logs(lab, stranger, "`ariacluster cluster invite` on ")
     await stranger.wipe()
     await stranger.start("--no-mdns")
     await lab.until(stranger.status, "the stranger has a cluster", within=30)

@@ -120,7 +120,7 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
         await lab.until(seen, "each sees the other", within=60)
         status = await a.status()
         assert status["cluster"]["others"][0]["members"] == 2
-        assert any("cluster merge" in problem for problem in status["problems"])
+        assert any("ariacluster join" in problem for problem in status["problems"])
         assert len(await lab.clusters()) == 2
 
         answer = await a.post("/cluster/merge", {})

@@ -95,10 +95,6 @@ def complete_tags(ctx: typer.Context) -> Completions:
     return _safe((f"{key}={value}", f"tag of {node['name']}") for node in nodes for key, value in node["tags"].items())
 
 
-def complete_clusters(ctx: typer.Context) -> Completions:
-    return _safe((other["id"], ", ".join(other["nodes"])) for other in CompletionSource(ctx).others())
-
-
 def complete_tokens(ctx: typer.Context) -> Completions:
     return _safe((token["name"], token["scope"]) for token in CompletionSource(ctx).tokens())
 
@@ -129,11 +125,6 @@ class CompletionSource:
         """Return the latest tasks in one of these states, or in any state if empty."""
         query = {"limit": str(MAX_ITEMS), "sort": "-updated"} | ({"status": ",".join(states)} if states else {})
         return self._list(f"{routes.TASKS}?{urlencode(query)}")
-
-    def others(self) -> list[dict[str, Any]]:
-        """Return other clusters with the same name."""
-        cluster = self._request(routes.CLUSTER)
-        return list(cluster.get("others", [])) if isinstance(cluster, dict) else []
 
     def _list(self, path: str) -> list[dict[str, Any]]:
         answer = self._request(path)

@@ -1,4 +1,4 @@
-"""Members, leadership transfer, merge and recovery of the cluster."""
+"""Members, leadership transfer, joining and recovery of the cluster."""
 
 from aiohttp import web
 
@@ -6,7 +6,9 @@ from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFoun
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
+from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.requests import HomeRequest, MergeRequest, RecoverRequest, TransferRequest
+from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import json_response
@@ -31,14 +33,17 @@ async def show(request: web.Request) -> web.Response:
 @routes.operation(
     "post",
     paths.CLUSTER_JOIN,
-    "Explain how a node joins (always an error)",
-    resources.ClusterResource,
-    errors=(Conflict,),
+    "Join another cluster, or learn what that takes (owner or admin token only)",
+    JoinResource,
+    body=JoinBody,
+    example={"target": "nas"},
+    errors=(NotFound, Conflict, NotReady),
     local=True,
 )
-async def join(_: web.Request) -> web.Response:
-    """Refuse: a running node already belongs to a cluster."""
-    raise Conflict("cluster.already_joined", path=paths.CLUSTER_MERGE)
+async def join(request: web.Request) -> web.Response:
+    principal_of(request).require_trust()
+    body = await parse_body(request, JoinBody)
+    return json_response(await request.app[SERVICES].manual_join.join(body.target, body.confirm))
 
 
 @routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", resources.InvitationResource)
@@ -66,13 +71,14 @@ async def transfer(request: web.Request) -> web.Response:
 @routes.operation(
     "post",
     paths.CLUSTER_MERGE,
-    "Merge this cluster into another one with the same name",
+    "Move this cluster into another one, whatever their sizes (owner or admin token only)",
     resources.ClusterResource,
     body=MergeRequest,
     example={"into": "4f2a"},
     errors=(NotFound, Conflict),
 )
 async def merge(request: web.Request) -> web.Response:
+    principal_of(request).require_trust()
     services = request.app[SERVICES]
     body = await parse_body(request, MergeRequest)
     code = body.code.rpartition("/")[2]  # users may copy it together with the address

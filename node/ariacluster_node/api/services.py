@@ -8,6 +8,7 @@ from ariacluster_node.api.request_parsing import bool_param
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
+from ariacluster_node.cluster.manual_join import ManualJoin
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -42,6 +43,7 @@ class Services:
     local_node: LocalNode
     join_requests: JoinRequests
     cluster_merge: ClusterMerge
+    manual_join: ManualJoin
     home_networks: HomeNetworks
     heartbeats: Heartbeats
     settings: SettingsService

@@ -1,7 +1,7 @@
 """Form the cluster and keep it together: discovery, joining, liveness, voters, merges and the shared clock.
 
 Entry point: `bootstrap.py` finds the cluster at the start, and `membership.py` takes over from there.
-`join_requests.py` admits other nodes.
+`join_requests.py` admits other nodes, and `manual_join.py` carries out `ariacluster join`.
 
 Invariants:
 - A node that has lost its log never returns with the same ID, because it could vote twice.

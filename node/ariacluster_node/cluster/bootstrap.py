@@ -18,6 +18,7 @@ from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION
 from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
 from ariacluster_node.system.passwords import create_lock
 
@@ -66,6 +67,8 @@ class Bootstrap:
         self._warned: set[str] = set()
         self._waiting_since: float | None = None
         self._leaderless_since: float | None = None
+        self._first_cluster: Membership | None = None
+        self._has_first_cluster = asyncio.Event()
 
     async def run(self) -> Membership:
         """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running,
@@ -74,11 +77,27 @@ class Bootstrap:
             await self._reject_copies(known)
             log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
             return known
-        membership = await (self._join_invited() if self.invited_by else self._join_or_create())
+        await race(self._search(), self._wait_for_adoption())
+        membership = self._first_cluster
+        assert membership is not None
         await self._before_first_cluster()
         await self._local_node.save_membership(membership)
         self.waiting_for = ""
         return membership
+
+    def adopt(self, membership: Membership) -> bool:
+        """End the search with this cluster, which has admitted the node. Return False if the search is already over."""
+        if self._first_cluster or self._local_node.membership:
+            return False
+        self._first_cluster = membership
+        self._has_first_cluster.set()
+        return True
+
+    async def _search(self) -> None:
+        self.adopt(await (self._join_invited() if self.invited_by else self._join_or_create()))
+
+    async def _wait_for_adoption(self) -> None:
+        await self._has_first_cluster.wait()
 
     async def request_join(
         self,
@@ -98,7 +117,7 @@ class Bootstrap:
             return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
-            self._report_wait(api_address, message("join.waiting", address=api_address, reason=error.message))
+            self._report_wait(api_address, self._describe_refusal(api_address, error))
             if isinstance(error, Forbidden):
                 self._discovered.note_refusal(api_address)
             if isinstance(error, NoLeader) and self._leaderless_since is None:
@@ -110,7 +129,7 @@ class Bootstrap:
     ) -> JoinResponse:
         local_node = self._local_node
         # Strangers can steer an open cluster, so its member uses the secret only to leave it while it is alone and empty.
-        may_use_secret = local_node.access.lock is not None or local_node.leaving
+        may_use_secret = local_node.access.lock is not None or (local_node.leaving and local_node.is_unused)
         key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
         locked = bool(local_node.lock if local_node.membership else self._settings.password)
         if locked and not (key or pinned):
@@ -230,6 +249,14 @@ class Bootstrap:
                     f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "
                     "copied? Start this one with an empty data folder (--data)."
                 )
+
+    def _describe_refusal(self, api_address: str, error: AriaClusterError) -> str:
+        """Return a message about why this node waits, with the name of the other node if that is known."""
+        names = {node.api_address: node.node_name for node in self._discovered.nodes()}
+        node, reason = names.get(api_address, api_address), error.message
+        if reason == "join.locked":
+            reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
+        return message("join.waiting", node=node, reason=reason)
 
     def _report_wait(self, target: str, reason: str) -> None:
         if self._local_node.membership is not None:

@@ -6,7 +6,15 @@ Nodes announce themselves over mDNS, this module decides, and Raft records the r
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from ariacluster.credential_detection import secret_fields
+from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import FINAL
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.system.node_info import NodeInfo
+
+MAX_TRIAL_DOWNLOADS = 10
+"""A node with more downloads has been put to use, and not only tried out."""
 
 
 class Join(NamedTuple):
@@ -39,11 +47,35 @@ def decide(own_id: str, cluster_name: str, nodes: Iterable[NodeInfo]) -> Join | 
     return CreateCluster()
 
 
+def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
+    """Return whether a node that is alone in this cluster may move without its owner.
+
+    Anybody can announce a cluster, so the node must have nothing that a stranger could use or spoil.
+    """
+    if is_locked:  # it moves only to a cluster with its join secret
+        return not state.tasks
+    if len(state.tasks) > MAX_TRIAL_DOWNLOADS or state.settings != ClusterSettings():
+        return False
+    if any(member.limits != NodeLimits() for member in state.members.values()):
+        return False
+    return all(task.state in FINAL and not secret_fields(task.spec) for task in state.tasks.values())
+
+
+def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
+    """Return whether the cluster of `own` moves when the two are joined, and not that of `other`.
+
+    An open cluster moves into a locked one. Otherwise the smaller one moves. Both sides reach the same result.
+    """
+    if own.locked != other.locked:
+        return other.locked
+    return _rank(other) < _rank(own)
+
+
 def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
     """Return the cluster of the same name that a single-node cluster dissolves into, or None if it stays.
 
     The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one
-    of two single-node clusters moves. A cluster with tasks is not `single_node`: it stays until a user merges it.
+    of two single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
     """
     others = [n for n in nodes if n.cluster_name == own.cluster_name and n.cluster_id not in ("", own.cluster_id)]
     first = min((*others, own), key=_rank).cluster_id if own.single_node else own.cluster_id
@@ -77,6 +109,7 @@ def _nodes_of(nodes: Iterable[NodeInfo], cluster_id: str) -> tuple[NodeInfo, ...
     return tuple(sorted((n for n in nodes if n.cluster_id == cluster_id), key=lambda n: n.node_id))
 
 
-def _rank(node: NodeInfo) -> tuple[bool, int, int, str]:
-    """Sort clusters: those that must stay first, then the largest, the oldest, and the smallest id."""
-    return node.single_node, -node.members, node.created_at, node.cluster_id
+def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
+    """Sort clusters: first those that must stay, then by more members, more downloads, greater age, and smaller id."""
+    downloads = 0 if node.single_node else node.downloads_log2  # a few trials don't make a cluster the larger one
+    return node.single_node, -node.members, -downloads, node.created_at, node.cluster_id

@@ -91,7 +91,7 @@ class HomeNetworks:
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
                 self._follow(await asyncio.to_thread(self._read_networks))
                 self._read_at = now
-            self._is_new = self._is_new and local_node.announcement().single_node
+            self._is_new = self._is_new and local_node.is_unused
             if self._is_new:  # it has started before its Wi-Fi, and still has neither tasks nor members
                 await self._remember_first()
                 self._decide()

@@ -44,7 +44,7 @@ class JoinRequests:
         """Create an invitation for one node. The cluster stores only its key, so the code can't be shown again."""
         code, expires_at = secrets.token_hex(12), self._clock.now() + INVITATION_MS
         await self._replica.change(Invite(join_key(code), expires_at))
-        command = ["ariacluster", "up", "--join", f"{self._local_node.member.api_address}/{code}"]
+        command = ["ariacluster", "join", f"{self._local_node.member.api_address}/{code}"]
         if self._local_node.cluster_name != Settings().cluster:
             command += ["--cluster", self._local_node.cluster_name]
         return InvitationResource(

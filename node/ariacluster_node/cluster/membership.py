@@ -11,6 +11,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
 from ariacluster.domain.member import MachineKind, Member, host_port
+from ariacluster_node.cluster.cluster_choice import joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.member_addresses import MemberAddresses
@@ -104,6 +105,11 @@ class LocalNode:
     @property
     def cluster_fingerprint(self) -> str:
         return self.membership.fingerprint if self.membership else ""
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether this node is alone in a cluster that has never had another member, and has no downloads or settings."""
+        return self.announcement().single_node and not self._replica.state.tasks
 
     @property
     def creates_log(self) -> bool:
@@ -234,7 +240,7 @@ class LocalNode:
 
     def announcement(self) -> NodeInfo:
         """Describe this node to others."""
-        membership = self.membership
+        membership, state, is_locked = self.membership, self._replica.state, self.access.lock is not None
         return NodeInfo(
             node_id=self.member.id,
             node_name=self.member.name,
@@ -244,12 +250,14 @@ class LocalNode:
             port=self.member.port,
             raft_port=int(self.member.raft_address.rpartition(":")[2]),
             version=self.member.version,
-            members=max(1, len(self._replica.state.members)) if membership else 0,
+            members=max(1, len(state.members)) if membership else 0,
             created_at=membership.created_at if membership else 0,
-            single_node=membership is not None and membership.single_node and not self._replica.state.tasks,
+            single_node=membership is not None and membership.single_node and joins_by_itself(state, is_locked),
             recovered_from=membership.recovered_from if membership else "",
             invited=self._invited and membership is None,
             run_id=self.run_id,
+            locked=is_locked,
+            downloads_log2=0 if is_locked else len(state.tasks).bit_length(),
         )
 
     def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:

@@ -1,7 +1,8 @@
 """Move this node into another cluster with all its state, while its downloads continue.
 
-A node moves if it is new and alone and finds another cluster of its name; if a user invites it, or merges two clusters; if a
-user recovers a cluster that lost its majority (`recover`), as a new cluster; or if it comes back after such a recovery.
+A node moves if it is alone, has only been tried out, and finds another cluster of its name; if its owner tells it to
+(`manual_join.py`); if a user recovers a cluster that lost its majority (`recover`), as a new cluster; or if it comes back
+after such a recovery.
 `wait_for_merge` returns the target, and `switch_to` moves:
 
 1. The consensus of the old cluster is stopped, so its state doesn't change any more.
@@ -177,7 +178,7 @@ class ClusterMerge:
                 if node.cluster_id != own.cluster_id:
                     log.warning(
                         "invitation not used: this node has other members",
-                        hint="run `ariacluster cluster merge --code CODE`",
+                        hint="run `ariacluster join INVITATION` to move them, too",
                     )
             self._invitations.clear()
         for api_address, code in list(self._invitations.items()):
@@ -339,7 +340,7 @@ class ClusterMerge:
                 "cluster has no proof that it continues this one",
                 cluster=cluster,
                 nodes=sorted(node.node_name for node in nodes),
-                hint="if it is yours, run `ariacluster cluster merge`, or use an invitation if either is locked",
+                hint="if it is yours, run `ariacluster join`",
             )
         if len(self._unproven) >= MAX_UNPROVEN:
             self._unproven.clear()
@@ -348,16 +349,15 @@ class ClusterMerge:
     async def _request_join(
         self, target: Join, own: Membership, code: str = "", companions: tuple[Member, ...] = ()
     ) -> Membership:
-        """Return the membership from the first node that admits this one. Raises `Conflict`, with the reason if it is the
-        credential."""
-        reason = message("merge.refused", id=target.nodes[0].cluster_id)
+        """Return the membership from the first node that admits this one. Raises `Conflict` with the reason."""
+        reason = message("merge.refused", node=target.nodes[0].node_name)
         for node in target.nodes:
             try:
                 membership = (
                     await self._bootstrap.request_join(node.api_address, code=code, companions=companions)
                 ).membership
             except AriaClusterError as error:
-                reason = error.message if isinstance(error, Forbidden) else reason
+                reason = error.message
                 continue
             if _is_new(membership, own):
                 return membership
@@ -389,10 +389,15 @@ class ClusterMerge:
 
     async def merge(self, into: str, code: str = "", version: int | None = None) -> None:
         """Merge this cluster into another one; see `MergeRequest`. Returns once this node has moved."""
+        if self._local_node.membership is None:
+            raise NotReady("cluster.not_joined")
+        await self.merge_into(self.find_cluster(into), code, version)
+
+    async def merge_into(self, nodes: tuple[NodeInfo, ...], code: str, version: int | None) -> None:
+        """Like `merge`, into the cluster of these nodes."""
         own = self._local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
-        nodes = self.find_cluster(into)
         await self._replica.catch_up()  # without a majority, this would only use up the invitation
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
         expected_version = None if code else self._replica.committed.access_version
@@ -402,6 +407,23 @@ class ClusterMerge:
         self._merged.clear()
         await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
         await self._wait_until_merged()
+
+    async def move_alone(self, into: Membership) -> None:
+        """Move to a cluster that has admitted this node, without the other members. Returns once this node has moved."""
+        if self._target is None or self._target.done() or into.cluster_id == self._local_node.cluster_id:
+            raise NotReady("merge.not_ready")
+        self._local_node.leaving = self._moves_alone = True
+        self._decided_under = None
+        self._merged.clear()
+        self._target.set_result(into)
+        await self._wait_until_merged()
+
+    @property
+    def destination(self) -> str:
+        """The id of the cluster that this node is moving to; empty if it stays."""
+        if self._target is None or not self._target.done():
+            return ""
+        return self._target.result().cluster_id
 
     async def _present_members(self, own: Membership) -> tuple[Member, ...]:
         """Return the other members that answer now. One that is away may be open when it returns, and so under a stranger's
@@ -446,7 +468,7 @@ class ClusterMerge:
                 "another cluster with this name found",
                 cluster=cluster_id,
                 nodes=names,
-                hint="nodes without tasks join automatically; otherwise run `ariacluster cluster merge`",
+                hint="a node that was only tried out joins by itself; otherwise run `ariacluster join`",
             )
         self._logged_clusters = frozenset(others)
 

@@ -27,6 +27,7 @@ from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.manual_join import join_advice
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -266,8 +267,7 @@ class ClusterStatus:
                 "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
                 "Nodes that come back join the new cluster automatically and add their data.",
                 *([lock_warning] if self._local_node.access.lock else []),
-                "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster "
-                "cluster merge`.",
+                "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster join`.",
             ],
         )
 
@@ -316,10 +316,14 @@ class ClusterStatus:
             problems = [waiting] if waiting else self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
+        if self._local_node.membership is None:  # it has already said what it waits for
+            return problems
         for cluster_nodes in self._cluster_merge.other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
-            text = "cluster.other_locked" if self._local_node.access.lock else "cluster.other"
-            problems.append(message(text, id=cluster_nodes[0].cluster_id, nodes=names))
+            # Reports about a node that others pass on lack the size of its cluster.
+            other = max(cluster_nodes, key=lambda info: info.members)
+            advice = join_advice(self._local_node.announcement(), other)
+            problems.append(message("cluster.other", nodes=names, advice=advice))
         return problems
 
     def _node_problems(self, online: list[NodeResource]) -> list[str]:

@@ -273,7 +273,7 @@ def evaluate_discovery(result: MulticastResult, cluster: str, own_id: str) -> li
             CHECK,
             "Found no other node on this LAN. That is fine if there is none.",
             f"{_FIREWALL} on both machines, and turn off client isolation on the Wi-Fi access point. Across VLANs or "
-            "container networks, start the node with --join HOST.",
+            "container networks, run `ariacluster join HOST`.",
         )
     ]
 

@@ -24,8 +24,8 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `run_id` distinguishes two runs of the same node; it is not announced.
 
     About its cluster: `members` is the number of members; `created_at` is the creation time in ms since the epoch (0:
-    unknown); `single_node` means that the cluster has never had another member and has no tasks; `recovered_from` is
-    the id of the cluster that it was recovered from.
+    unknown); `single_node` means that it joins another cluster by itself (`cluster_choice.joins_by_itself`); `recovered_from`
+    is the id of the cluster that it was recovered from.
     """
 
     node_id: ShortText
@@ -42,6 +42,10 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     recovered_from: ShortText = ""
     invited: bool = False
     run_id: ShortText = ""
+    locked: bool = False
+    """Whether its cluster is locked."""
+    downloads_log2: int = 0
+    """The bit length of the number of downloads in an open cluster. Unlike the number, it rarely has to be announced again."""
 
     @property
     def api_address(self) -> str:

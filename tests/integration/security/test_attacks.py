@@ -616,7 +616,7 @@ async def test_secrets_stay_with_their_server_after_a_merge_and_a_move(tmp_path:
             return bool((await second.get("/cluster"))[1]["others"])
 
         await processes.until(sees_the_other, "the clusters meet", timeout=60)
-        await output_of(sys.executable, "-m", "ariacluster", "--url", second.address, "cluster", "merge", "--yes")
+        await output_of(sys.executable, "-m", "ariacluster", "--url", second.address, "join", "--yes")
         await cluster.whole()
         await processes.until(lambda: cluster.tasks([task["id"]]), "the task is merged", timeout=30)
         origin.seen.clear()

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from ariacluster.protocol.routes import OWNER_TOKEN
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.system.node_info import NodeInfo
@@ -40,14 +41,15 @@ class ApiClient:
 
 
 @asynccontextmanager
-async def served(node: SiteNode, *, on: str = "127.0.0.1") -> AsyncIterator[ApiClient]:
+async def served(node: SiteNode, *, on: str = "127.0.0.1", as_owner: bool = True) -> AsyncIterator[ApiClient]:
     family = socket.AF_INET6 if ":" in on else socket.AF_INET
     taken = socket.create_server((on, 0), family=family, dualstack_ipv6=family is socket.AF_INET6)
     runner = web.AppRunner(node.create_app(), access_log=None)
     await runner.setup()
     try:
         await web.SockSite(runner, taken).start()
-        async with aiohttp.ClientSession() as session:
+        headers = {OWNER_TOKEN: node.services.owner_token} if as_owner else {}
+        async with aiohttp.ClientSession(headers=headers) as session:
             yield ApiClient(session, taken.getsockname()[1])
     finally:
         await runner.cleanup()
@@ -97,7 +99,7 @@ async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None
         status = (await ask("GET", "/status")).body
         assert status["cluster"] == known
         assert "`ariacluster cluster recover`" in status["problems"][0]
-        assert any(OTHER in problem for problem in status["problems"])
+        assert any("network: y and z" in problem for problem in status["problems"])
 
 
 async def test_node_without_a_cluster_reports_that(site: FakeSite) -> None:
@@ -205,7 +207,10 @@ async def test_peer_must_identify_itself(site: FakeSite) -> None:
     assert site.nodes["n"].discovered.addresses_of("x") == []
 
 
-async def test_join_instructions_are_returned(site: FakeSite) -> None:
-    async with served(site.nodes["n"]) as ask:
-        known = await ask("POST", "/cluster/join")
-        assert (known.status, known.body["code"], "--join HOST" in known.body["detail"]) == (409, "conflict", True)
+@pytest.mark.parametrize("path", ["/cluster/join", "/cluster/merge"])
+async def test_stranger_cannot_move_an_open_cluster_into_his(site: FakeSite, path: str) -> None:
+    node = site.nodes["n"]
+    await another(site, "z")
+    async with served(node, as_owner=False) as ask:
+        assert (await ask("POST", path, {})).status == 403
+    assert node.replica.state.successor is None

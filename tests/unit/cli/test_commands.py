@@ -327,6 +327,7 @@ async def test_setting_of_a_node_says_where_to_set_it(run: Run) -> None:
 ATTIC = OtherClusterResource(id="3f5512ba", members=3, nodes=["attic", "loft", "shed"])
 BARN = OtherClusterResource(id="3f99", members=1, nodes=["barn"])
 OWN = WELCOME.cluster_id
+MOVES = {"join": ["join"], "recover": ["cluster", "recover"]}
 
 
 def cluster_id(api: ServedApi) -> str:
@@ -334,8 +335,9 @@ def cluster_id(api: ServedApi) -> str:
 
 
 @pytest.fixture
-async def others(site: ServedSite) -> AsyncIterator[dict[str, ServedSite]]:
+async def others(site: ServedSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, ServedSite]]:
     """Two other clusters on the network, by id. Only those passed to `discover` are known to `alpha`."""
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", site.nodes["alpha"].services.owner_token)  # only an owner can move a node
     async with served_site(*ATTIC.nodes, cluster_id=ATTIC.id) as attic, served_site("barn", cluster_id=BARN.id) as barn:
         others = {ATTIC.id: attic, BARN.id: barn}
         site.peers.nodes |= attic.peers.nodes | barn.peers.nodes
@@ -404,43 +406,15 @@ async def test_transfer_makes_another_node_the_leader(site: ServedSite, run: Run
 
 
 @pytest.mark.usefixtures("others")
-async def test_merge_uses_the_given_cluster(api: ServedApi, run: Run) -> None:
-    await discover(api, ATTIC, BARN)
-    ran = await run("cluster", "merge", "3f5", "--yes")
-    assert (ran.code, ran.err) == (0, "")
-    assert "3f5512ba" in ran.out and cluster_id(api) == "3f5512ba"
-    ran = await run("cluster", "merge", "-y", "-o", "json")
-    assert msgspec.json.decode(ran.out, type=ClusterResource).id == cluster_id(api) == "3f99", "the only other one"
-
-
-@pytest.mark.usefixtures("others")
-@pytest.mark.parametrize(("known", "into", "words"), [
-    ([], "", "No such cluster on this network"),
-    ([ATTIC], OWN, "No such cluster on this network"),
-    ([ATTIC, BARN], "3f", "3f5512ba, 3f99"),
-    ([ATTIC, BARN], "", "3f5512ba, 3f99"),
-])  # fmt: skip
-async def test_merge_needs_exactly_one_other_cluster(
-    api: ServedApi, run: Run, known: list[OtherClusterResource], into: str, words: str
-) -> None:
-    await discover(api, *known)
-    ran = await run("cluster", "merge", *([into] if into else []), "--yes")
-    assert (ran.code, ran.out) == (1, "") and words in ran.err
-    assert cluster_id(api) == OWN and api.requests == ["GET /cluster"]
-
-
-async def test_join_merges_into_the_cluster_of_another_node(
-    api: ServedApi, others: dict[str, ServedSite], run: Run
-) -> None:
+async def test_join_moves_the_smaller_cluster(site: ServedSite, api: ServedApi, run: Run) -> None:
+    await site.add("beta")
     await discover(api, BARN)
-    url = others[BARN.id].apis["barn"].url
-    ran = await run("cluster", "join", url)
-    assert ran.code == 1 and "--yes" in ran.err and cluster_id(api) == OWN
-    assert (await run("cluster", "join", url, "--yes")).code == 0
-    assert cluster_id(api) == BARN.id
-    assert "already" in (await run("cluster", "join", url)).err
-    assert (await run("cluster", "join", "127.0.0.1:1")).code == 3
-    assert (await run("cluster", "join", "ftp://x")).code == 2
+    ran = await run("join")
+    assert ran.code == 1 and ran.out.endswith("Run this on barn:\n  ariacluster join alpha\n")
+    await discover(api, ATTIC)
+    assert "Choose one of" in (await run("join")).err
+    assert (await run("join", "ftp://x")).code == 2
+    assert cluster_id(api) == OWN
 
 
 @pytest.mark.usefixtures("others")
@@ -456,45 +430,43 @@ async def test_recover_starts_a_new_cluster(site: ServedSite, api: ServedApi, ru
 
 
 @pytest.mark.parametrize("kind", ["table", "json"])
-@pytest.mark.parametrize("action", ["merge", "recover"])
+@pytest.mark.parametrize("action", ["join", "recover"])
 @pytest.mark.usefixtures("others")
 async def test_confirmation_without_terminal_requires_yes(
     site: ServedSite, api: ServedApi, run: Run, action: str, kind: str
 ) -> None:
-    await (discover(api, ATTIC) if action == "merge" else lose_majority(site))
-    ran = await run("cluster", action, "-o", kind)
+    await (discover(api, ATTIC) if action == "join" else lose_majority(site))
+    ran = await run(*MOVES[action], "-o", kind)
     assert (ran.code, ran.out) == (1, "")
-    assert (
-        "merged into cluster 3f5512ba (attic, loft, shed)" if action == "merge" else "A new cluster starts"
-    ) in ran.err
+    assert ("joins that of attic, loft and shed" if action == "join" else "A new cluster starts") in ran.err
     if kind == "json":
         assert msgspec.json.decode(ran.err.splitlines()[-1], type=Problem).field == "--yes"
     else:
         assert ran.err.endswith("`--yes`.\n")
-    assert not [request for request in api.requests if request.startswith("POST")]
+    assert cluster_id(api) == OWN
 
 
 @pytest.mark.parametrize("answer", [True, False])
-@pytest.mark.parametrize("action", ["merge", "recover"])
+@pytest.mark.parametrize("action", ["join", "recover"])
 @pytest.mark.usefixtures("others")
-async def test_merge_and_recover_ask_for_confirmation(
+async def test_join_and_recover_ask_for_confirmation(
     site: ServedSite, api: ServedApi, run: Run, monkeypatch: pytest.MonkeyPatch, action: str, answer: bool
 ) -> None:
     wanted: list[str] = []
 
     def confirm(question: str) -> bool:
-        assert not [request for request in api.requests if request.startswith("POST")]
+        assert cluster_id(api) == OWN
         wanted.append(question)
         return answer
 
     monkeypatch.setattr("ariacluster.cli.prompt.confirm", confirm)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    await (discover(api, ATTIC) if action == "merge" else lose_majority(site))
-    ran = await run("cluster", action)
-    assert wanted == ["Merge them?" if action == "merge" else "Recover the cluster?"]
+    await (discover(api, ATTIC) if action == "join" else lose_majority(site))
+    ran = await run(*MOVES[action])
+    assert wanted == ["Join that cluster?" if action == "join" else "Recover the cluster?"]
     assert ran.code == (0 if answer else 1)
     assert (cluster_id(api) != OWN) is answer
-    assert (cluster_id(api) == ATTIC.id) is (answer and action == "merge")
+    assert (cluster_id(api) == ATTIC.id) is (answer and action == "join")
     assert bool(ran.out) is answer
 
 

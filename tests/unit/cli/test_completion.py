@@ -7,7 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import msgspec
 import pytest
 from typer._completion_classes import BashComplete
 
@@ -74,10 +73,6 @@ async def test_completion_offers_names_from_the_node(api: ServedApi) -> None:
     assert await asyncio.to_thread(offered, f"node drain --url {api.url} p") == ["pi"], "the last --url counts"
     assert await asked("add --tag pl", api) == ["place=attic"]
     assert await asked("task move 1 --to al", api) == ["alpha"]
-    api.node.discovered.add(
-        msgspec.structs.replace(api.node.local_node.announcement(), node_id="x", cluster_id="3f5512ba")
-    )
-    assert await asked("cluster merge ", api) == ["3f5512ba"]
 
 
 async def test_completion_offers_tasks_that_allow_the_action(api: ServedApi) -> None:
@@ -91,7 +86,7 @@ async def test_completion_offers_tasks_that_allow_the_action(api: ServedApi) -> 
 
 
 async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert offered("node drain ") == offered("task show ") == offered("cluster merge ") == []
+    assert offered("node drain ") == offered("task show ") == []
     api.faults = [b"<html>", Overloaded("Too much."), None]
     for _ in range(3):
         assert await asked("node drain ", api) == []

@@ -467,7 +467,7 @@ async def test_new_node_says_what_it_waits_for_and_gives_up(world: World, monkey
 async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     grown = await world.node("g", GROWN)
     left = await world.node("a", ALONE)
-    with pytest.raises(Conflict, match="cluster merge") as caught:
+    with pytest.raises(Conflict, match="ariacluster join") as caught:
         await admit(grown, "a", from_cluster=ALONE, disconnected=True)
     assert caught.value.field == "from_cluster"
     await left.replica.change(Register(grown.me))
@@ -550,7 +550,7 @@ async def test_merge_needs_another_cluster(world: World) -> None:
     with pytest.raises(NotFound):
         await own.cluster_merge.merge("d")
     world.site.peers.unreachable |= {one.api_address, two.api_address}
-    with pytest.raises(Conflict, match="refused"):
+    with pytest.raises(Conflict, match="g:8000 does not answer"):
         await own.cluster_merge.merge(GROWN[:1])
     assert own.replica.state.successor is None
     assert not wait_for_merge.done()

@@ -75,7 +75,7 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
         "text": message_or_text(code, values, text.replace("`", "")),
         "to": None,
     }
-    if command := re.search(r"`(ariacluster [\w -]+)`", text):
+    if command := re.search(r"`(ariacluster [\w .:-]+)`", text):
         problem["command"] = command[1]
     if code.startswith("cluster.offline"):
         problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes?show=offline"}

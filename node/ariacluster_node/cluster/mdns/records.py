@@ -85,6 +85,8 @@ def to_txt(own: NodeInfo) -> dict[str, bytes]:
         "created": own.created_at,
         "single": int(own.single_node),
         "inv": int(own.invited),
+        "locked": int(own.locked),
+        "size": own.downloads_log2,
     }
     for key, number in numbers.items():
         if number:
@@ -119,6 +121,9 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
     recovered_from = _text(txt, b"recovered") if b"recovered" in txt else ""
     if raft_port is None or members is None or created_at is None or single_node is None or invited is None:
         return None
+    locked, downloads_log2 = _number(txt, b"locked", 1), _number(txt, b"size", 64)
+    if locked is None or downloads_log2 is None:
+        return None
     if recovered_from is None or not _TOKEN.fullmatch(recovered_from):
         return None
     return NodeInfo(
@@ -135,6 +140,8 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         single_node=single_node == 1,
         recovered_from=recovered_from,
         invited=invited == 1,
+        locked=locked == 1,
+        downloads_log2=downloads_log2,
     )
 
 

@@ -27,7 +27,7 @@ export default {
     <button type="button" class="ac-button ac-primary" @click="$emit('add')">{{ t('first_steps.download') }}</button></div>
   <div class="ac-card"><h2><Icon name="server"/>{{ t('add_machine.title') }}</h2>
     <p>{{ t('first_steps.machine_text') }}</p><Copyable text="pipx install ."/>
-    <Copyable v-if="node && state.summary.mode === 'open'" :text="'ariacluster up --join ' + node.address"/>
+    <Copyable v-if="node && state.summary.mode === 'open'" :text="'ariacluster join ' + node.address"/>
     <button type="button" class="ac-button" @click="$emit('invite')">{{ t('add_machine.title') }}</button></div>
   <div class="ac-card"><h2><Icon name="puzzle"/>{{ t('nav.connect') }}</h2>
     <p>{{ t('first_steps.program_text') }}</p><Copyable v-if="rpcUrl" :text="rpcUrl"/>

@@ -1,0 +1,110 @@
+"""`join`: bring this machine into a cluster, whether or not a node runs on it."""
+
+import os
+import sys
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.text import Text
+
+from ariacluster import node_settings
+from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.node_options import ConfigOption, as_arguments, given_settings, with_node_options
+from ariacluster.cli.prompt import YesOption, confirm_or_exit
+from ariacluster.cli.run import connect
+from ariacluster.cli.safe_text import plain
+from ariacluster.cli.temporary_node import NodeEnded, own_command, with_temporary_node
+from ariacluster.client import local_nodes
+from ariacluster.client.address import configured_url
+from ariacluster.client.local_nodes import RunningNode
+from ariacluster.domain.errors import ConfigError, InvalidInput
+
+Target = Annotated[
+    str,
+    typer.Argument(
+        metavar="[HOST | INVITATION]",
+        help="A machine of the other cluster, or what `cluster invite` has printed there. Default: search the network.",
+    ),
+]
+
+
+def add_to(app: typer.Typer) -> None:
+    examples = [
+        "ariacluster join      # the other cluster on this network",
+        "ariacluster join nas  # also in another subnet",
+    ]
+    command(app, "join", examples=examples)(join)
+
+
+@with_node_options(shown=("dir", "name", "data", "cluster"))
+async def join(
+    invocation: Invocation, target: Target = "", yes: YesOption = False, config: ConfigOption = None, **options: Any
+) -> int:
+    """Join the cluster of another machine.
+
+    Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the smaller one moves; on
+    the larger one, this prints the command to run on the other.
+
+    If no node runs here, this starts one and keeps it running, like `ariacluster up`. It takes the same options.
+    """
+    try:
+        address, _ = node_settings.parse_join_target(target)
+    except ConfigError as error:
+        raise typer.BadParameter(error.detail, param_hint="HOST") from None
+    if url := configured_url(invocation.url_option, os.environ) or _url_of_running_node(options, config):
+        return await _join_at(url, invocation, target, yes)
+
+    async def join_with(node: RunningNode) -> int:
+        return await _join_at(node.url, invocation, target, yes)
+
+    # The node's own messages would run through the question, so it is started quietly first.
+    arguments = [*as_arguments(options), *(["--config", str(config)] if config else [])]
+    # With an address, a new node doesn't join another cluster or create one meanwhile.
+    quiet_arguments = [*arguments, "--no-ui", *(["--join", address] if address else [])]
+    invocation.output.note("No node runs on this machine. Starting one …")
+    try:
+        await with_temporary_node(quiet_arguments, join_with)
+    except NodeEnded as error:
+        sys.stderr.write(f"{error}\n")
+        return error.exit_code
+    sys.stdout.flush()
+    up = own_command("up", *arguments)
+    return os.execvp(up[0], up)
+
+
+def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:
+    """Return the URL of the node on this machine; empty if none runs. Raises `InvalidInput` if the options are for another."""
+    given = given_settings(options)
+    wanted = node_settings.load(given, os.environ, config).for_other_programs()
+    nodes = local_nodes.running()
+    with_same_data = [node for node in nodes if node.settings.get("data") == wanted.data]
+    # The system service has another data folder than its user would choose. Only `--data` asks for a second node.
+    candidates = with_same_data if with_same_data or "data" in given else nodes
+    if not candidates:
+        return ""
+    node = candidates[0]
+    if different := [name for name in given if node.settings.get(name) != getattr(wanted, name)]:
+        raise InvalidInput(
+            f"The node {node.name} already runs here with another `{different[0]}`. Stop it, and run this command again."
+        )
+    return node.url
+
+
+async def _join_at(url: str, invocation: Invocation, target: str, yes: bool) -> int:
+    """Let the node at `url` join, and print the result. Return the exit code, which is 0 only if it has joined."""
+    output = invocation.output
+    async with connect(url, output) as client:
+        result = await client.join(target)
+        if result.outcome == "question":
+            confirm_or_exit(output, result.sentences, "Join that cluster?", yes)
+            result = await client.join(target, confirm=result.confirm)
+    if not output.for_people:
+        output.document(result)
+    else:
+        for sentence in result.sentences:
+            output.sentence(Text(plain(sentence)))
+        if result.command:
+            output.sentence(Text(f"  {plain(result.command)}"))
+    return ExitCode.DONE if result.outcome == "joined" else ExitCode.FAILED

@@ -1,0 +1,71 @@
+"""Start a node for the length of one command."""
+
+import asyncio
+import contextlib
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from ariacluster.cli.commands.up_doctor import find
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.client import local_nodes
+from ariacluster.client.local_nodes import RunningNode
+
+T = TypeVar("T")
+
+POLL_INTERVAL_S = 0.05
+
+
+class NodeEnded(Exception):
+    """The node has ended before the work was done. The text is its output."""
+
+    def __init__(self, text: str, exit_code: int) -> None:
+        super().__init__(text)
+        self.exit_code = exit_code
+
+
+def own_command(*arguments: str) -> list[str]:
+    """Return the command line that runs this program with `arguments`."""
+    return [find("ariacluster") or "ariacluster", *arguments]
+
+
+async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNode], Awaitable[T]]) -> T:
+    """Start a node with these options of `up`, run `work` once its API answers, and stop it. Raises `NodeEnded`."""
+    with tempfile.TemporaryFile() as log:
+        # In its own session, the node doesn't get the terminal's Ctrl-C, so it outlives the work.
+        process = await asyncio.create_subprocess_exec(
+            *own_command("up", *options),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
+        async with stopped_afterwards(process):
+            working = asyncio.create_task(_when_running(process.pid, work))
+            node_exit = asyncio.create_task(process.wait())
+            try:
+                await asyncio.wait([working, node_exit], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                working.cancel()
+                await asyncio.wait([working])
+            if not working.cancelled():
+                return working.result()
+        log.seek(0)
+        raise NodeEnded(log.read().decode(errors="replace").rstrip(), max(ExitCode.FAILED, await node_exit))
+
+
+async def _when_running(pid: int, work: Callable[[RunningNode], Awaitable[T]]) -> T:
+    while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
+        await asyncio.sleep(POLL_INTERVAL_S)
+    return await work(found[0])
+
+
+@contextlib.asynccontextmanager
+async def stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Send the process SIGTERM at the end of the block, and wait until it has ended."""
+    try:
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.terminate()
+        await process.wait()

@@ -1,0 +1,29 @@
+"""Request and response of `POST /cluster/join`."""
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+
+class JoinBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks a node to join another cluster. Send it without `confirm` first."""
+
+    target: Annotated[str, msgspec.Meta(max_length=1000)] = ""
+    """`HOST[:PORT]` of a node in the other cluster, or an invitation. Empty: the only other cluster on the network."""
+    confirm: str = ""
+    """The `confirm` of the question that the user has answered with yes."""
+
+
+class JoinResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a request to join. Nothing has moved unless `outcome` is `joined`."""
+
+    outcome: Literal["joined", "question", "elsewhere"]
+    """`question`: show the sentences, and repeat the request with `confirm`. `elsewhere`: the other cluster has to move."""
+    sentences: list[str]
+    """For the user, in English. `sentence_codes` and `sentence_values` have them as messages."""
+    sentence_codes: list[str]
+    sentence_values: list[dict[str, Any]]
+    confirm: str = ""
+    command: str = ""
+    """For `elsewhere`: the command that the owner of `machine` has to run there."""
+    machine: str = ""

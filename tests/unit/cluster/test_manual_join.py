@@ -1,0 +1,209 @@
+"""`ariacluster join`: which side moves, what the user is asked, and which nodes join without being told to."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
+from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.node_settings import parse_join_target
+from ariacluster.protocol.joining import JoinResource
+from ariacluster_node.cluster import manual_join
+from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
+from ariacluster_node.state.commands import Cancel, Command, SetNodeLimits, Submit, UpdateSettings
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support.fakes.site import SPEC, SiteNode, until
+from tests.support.joining import admit
+
+from .test_join_requests import lock
+from .test_merge_and_recovery import ALONE, GROWN, THIRD, T, World, _quick, belongs  # noqa: F401
+
+
+@pytest.fixture
+async def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    async def resolve(address: str) -> list[str]:
+        return [address]  # on the fake network, names are addresses
+
+    monkeypatch.setattr(manual_join, "_resolve", resolve)
+    monkeypatch.setattr(manual_join, "SEARCH_S", 0.02)
+    monkeypatch.setattr(manual_join, "POLL_INTERVAL_S", 0.002)
+    return World()
+
+
+@asynccontextmanager
+async def running(world: World) -> AsyncIterator[None]:
+    """Let all nodes move when they decide to."""
+    for node in world.nodes:
+        await world.announce(node)
+    async with background_tasks(*map(world.lives, world.nodes)):
+        await until(lambda: all(node.cluster_merge._target for node in world.nodes))
+        yield
+
+
+async def ask(node: SiteNode, target: str = "", confirm: str = "") -> JoinResource:
+    return await node.services.manual_join.join(target, confirm)
+
+
+async def join(node: SiteNode, target: str = "") -> str:
+    """Answer the question with yes, and return it."""
+    question = await ask(node, target)
+    assert question.outcome == "question"
+    assert (await ask(node, target, question.confirm)).outcome == "joined"
+    return " ".join(question.sentences)
+
+
+def finished_downloads(count: int) -> list[Command]:
+    task_ids = [f"{number + 1:016x}" for number in range(count)]
+    return [*(Submit(task_id, SPEC) for task_id in task_ids), *map(Cancel, task_ids)]
+
+
+@pytest.mark.parametrize(
+    ("commands", "joins"),
+    [
+        (finished_downloads(10), True),
+        (finished_downloads(11), False),
+        ([Submit(T, SPEC)], False),
+        ([Submit(T, replace(SPEC, headers=("Cookie: a=1",))), Cancel(T)], False),
+        ([Submit(T, replace(SPEC, urls=("https://ann:secret@example.org/f",))), Cancel(T)], False),
+        ([UpdateSettings(ClusterSettings(min_free=5))], False),
+        ([SetNodeLimits("a" * 8, NodeLimits(slots=1), NodeLimits())], False),
+    ],
+    ids=["ten finished", "eleven", "unfinished", "cookie", "login", "setting", "limit"],
+)
+async def test_lone_node_joins_by_itself_only_after_a_trial(world: World, commands: list[Command], joins: bool) -> None:
+    node = await world.node("a", ALONE, single_node=True)
+    assert not any(await node.replica.propose(commands))
+    assert node.local_node.announcement().single_node == joins
+    assert not node.local_node.is_unused
+
+
+async def test_younger_of_two_tried_nodes_moves_even_with_more_downloads(world: World) -> None:
+    old = await world.node("o", GROWN, single_node=True, created_at=1)
+    young = await world.node("y", ALONE, single_node=True, created_at=2)
+    await young.replica.propose(finished_downloads(9))
+    async with running(world):
+        await until(lambda: ("exchange_nodes", old.api_address) in world.site.peers.calls)
+        world.clock.advance(MERGE_DELAY_S)
+        await until(lambda: len(old.replica.state.tasks) == 9)
+    assert belongs(old) == belongs(young) == GROWN
+
+
+async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(world: World) -> None:
+    nas, _ = await world.node("n", GROWN, created_at=9), await world.node("l", GROWN, created_at=9)
+    trial = await world.node("t", ALONE, created_at=1)
+    await trial.replica.propose([*finished_downloads(20), UpdateSettings(ClusterSettings(min_free=5))])
+    async with running(world):
+        for target in ("", "t", (await trial.join_requests.invite()).command):
+            answer = await ask(nas, target)
+            assert (answer.outcome, answer.machine, answer.command) == ("elsewhere", "t", "ariacluster join n")
+        assert "`ariacluster join n` on t" in nas.cluster_status.status().problems[0]
+        assert "` on t" in trial.cluster_status.status().problems[0]
+        question = await join(trial, answer.command)
+    assert belongs(trial) == GROWN and len(nas.replica.state.tasks) == 20
+    for words in ("t (t) leaves", "l and n", "20 downloads", "history", "min_free"):
+        assert words in question
+    assert ALONE not in question and GROWN not in question
+
+
+async def test_of_two_lone_nodes_the_one_with_fewer_downloads_moves(world: World) -> None:
+    old, young = await world.node("o", GROWN, created_at=1), await world.node("y", ALONE, created_at=2)
+    await old.replica.propose(finished_downloads(11))
+    await young.replica.propose(finished_downloads(100))
+    async with running(world):
+        assert (await ask(young)).machine == "o"
+        await join(old)
+    assert belongs(old) == ALONE
+
+
+async def test_open_cluster_moves_into_a_locked_one_whatever_its_size(world: World) -> None:
+    nas = await lock(await world.node("n", GROWN))
+    laptop, pi = await world.node("l", ALONE), await world.node("p", ALONE)
+    async with running(world):
+        with pytest.raises(Conflict, match="`ariacluster cluster invite` on n, and the command that it prints on l"):
+            await ask(laptop)
+        invitation = await ask(nas, "l")
+        assert (invitation.outcome, invitation.machine) == ("elsewhere", "l")
+        assert "l (l) and p (p) leave" in await join(laptop, invitation.command)
+        await until(lambda: belongs(pi) == GROWN)
+
+
+async def test_yes_does_not_cover_a_node_that_has_joined_since_the_question(world: World) -> None:
+    nas, laptop = await lock(await world.node("n", GROWN)), await world.node("l", ALONE)
+    await laptop.replica.change(Submit(T, SPEC))
+    async with running(world):
+        invitation = (await nas.join_requests.invite()).command
+        question = await ask(laptop, invitation)
+        await admit(laptop, "stranger")
+        with pytest.raises(Conflict, match="have just changed"):
+            await ask(laptop, invitation, question.confirm)
+    assert belongs(laptop) == ALONE
+
+
+async def test_node_that_waits_outside_a_locked_cluster_takes_an_invitation(world: World) -> None:
+    nas = await lock(await world.node("n", GROWN))
+    new = SiteNode(world.site, "w", membership=None, invited_by=[nas.api_address])
+    search = asyncio.create_task(new.bootstrap.run())
+    await until(lambda: "needs_invitation" in new.bootstrap.waiting_for)
+    with pytest.raises(Forbidden, match="code is wrong"):
+        await ask(new, f"n/{'0' * 24}")
+    joining = asyncio.create_task(ask(new, (await nas.join_requests.invite()).command))
+    assert (await search).cluster_id == GROWN
+    await world.start(new)
+    await new.local_node.register()
+    await new.cluster_merge.import_state()
+    assert (await joining).outcome == "joined"
+
+
+async def test_node_without_a_majority_moves_alone(world: World) -> None:
+    nas = await lock(await world.node("n", GROWN))
+    laptop, dead = await world.node("l", ALONE), await world.node("d", ALONE)
+    await laptop.replica.change(Submit(T, SPEC))
+    world.clusters[ALONE].depose()
+    async with running(world):
+        assert "d stays behind" in await join(laptop, (await nas.join_requests.invite()).command)
+    assert T in nas.replica.state.tasks and dead.me.id not in nas.replica.state.members
+
+
+async def test_only_an_invitation_leads_back_to_a_former_cluster(world: World) -> None:
+    former, node = await world.node("f", GROWN), await world.node("a", ALONE, created_at=9)
+    await node.local_node.update_membership(predecessors={GROWN: None})
+    async with running(world):
+        with pytest.raises(Conflict, match="needs an invitation"):
+            await ask(node, "f")
+        await join(node, (await former.join_requests.invite()).command)
+    assert belongs(node) == GROWN
+
+
+async def test_join_says_what_is_wrong_with_its_target(world: World) -> None:
+    node = await world.node("a", ALONE)
+    with pytest.raises(NotFound, match="`ariacluster join HOST`"):
+        await ask(node)
+    with pytest.raises(NotFound, match="No node answers at typo:8000"):
+        await ask(node, "typo")
+    with pytest.raises(Conflict, match="is this machine"):
+        await ask(node, "a")
+    with pytest.raises(InvalidInput):
+        await ask(node, "ftp://x")
+    await world.node("b", ALONE)
+    assert (await ask(node)).outcome == (await ask(node, "b")).outcome == "joined"
+    await world.node("g", GROWN), await world.node("h", THIRD)
+    with pytest.raises(Conflict, match=r"`ariacluster join g` \(g\) and `ariacluster join h`"):
+        await ask(node)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (" ", ("", "")),
+        ("nas", ("nas:8000", "")),
+        ("http://nas:9000/", ("nas:9000", "")),
+        ("10.0.0.7:8000/c0de", ("10.0.0.7:8000", "c0de")),
+        ("ariacluster join '[fd00::7]:8000/c0de' --cluster lab\n", ("[fd00::7]:8000", "c0de")),
+    ],
+)
+def test_target_may_be_a_pasted_command(text: str, expected: tuple[str, str]) -> None:
+    assert parse_join_target(text) == expected
