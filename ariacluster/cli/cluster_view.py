@@ -22,9 +22,11 @@ from ariacluster.cli.tables_and_bars import (
     table,
 )
 from ariacluster.domain.member import host_port
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import TaskState, Trouble
 from ariacluster.messages import to_text
 from ariacluster.protocol.resources import ClusterResource, NodeResource, StatusResource
+
+FILES_MISSING = "with files missing"
 
 _OVERVIEW_COLUMNS = [
     Column(),
@@ -218,21 +220,31 @@ def status_line(status: StatusResource) -> Text:
     else:
         line.append("  on its own" if cluster.works_alone else "  no leader")
     line.append(f"  ↓ {units.format_size(status.download_speed)}/s", style="cyan")
-    for state, number in status.tasks_by_status.items():
+    for state, number in _shown_counts(status).items():
         if number:
             line.append(f"  {units.format_count(number)} {plain(state)}")
     return line
+
+
+def _shown_counts(status: StatusResource) -> dict[str, int]:
+    """Return the number of tasks per state. Those that have lost their files don't count as completed."""
+    counts = dict(status.tasks_by_status)
+    if lost := status.attention_by_kind.get(Trouble.LOST):
+        counts[TaskState.COMPLETED] -= lost
+        counts[FILES_MISSING] = lost
+    return counts
 
 
 def task_count_lines(status: StatusResource, width: int) -> list[Text]:
     """Return the number of tasks per state, running ones first."""
     order = ["downloading", "delivering", "queued", "pending", "paused", "completed", "failed", "canceled"]
     order += [state.value for state in TaskState if state.value not in order]
-    order += [state for state in status.tasks_by_status if state not in order]
+    counts = _shown_counts(status)
+    order += [state for state in counts if state not in order]
     pieces = [Text(units.plural(status.total_tasks, "task"), style="bold")]
     for state in order:
-        if number := status.tasks_by_status.get(state, 0):
-            icon = TASK_ICONS.get(state, UNKNOWN_ICON)
+        if number := counts.get(state, 0):
+            icon = TASK_ICONS.get(TaskState.FAILED if state == FILES_MISSING else state, UNKNOWN_ICON)
             count = Text.assemble(
                 (f"{icon.symbol} ", icon.style), (units.format_count(number), "bold"), f" {plain(state)}"
             )

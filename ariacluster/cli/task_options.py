@@ -10,7 +10,7 @@ import typer
 
 from ariacluster import units
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
-from ariacluster.domain.task import UNFINISHED_STATES, Copies, TaskState
+from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to")
 
 def _complete_states(incomplete: str) -> list[str]:
     before, comma, _ = incomplete.rpartition(",")
-    return [f"{before}{comma}{state}" for state in (*STATES, UNFINISHED)]
+    return [f"{before}{comma}{state}" for state in (*STATES, UNFINISHED, ATTENTION)]
 
 
 StateOption = Annotated[
@@ -68,7 +68,7 @@ StateOption = Annotated[
     typer.Option(
         "--status",
         metavar="STATUS",
-        help="Only tasks with these statuses, separated by commas, or 'unfinished'.",
+        help="Only tasks with these statuses, separated by commas; also 'unfinished', or 'attention' for those that need you.",
         autocompletion=_complete_states,
     ),
 ]
@@ -106,11 +106,12 @@ def states_of(values: Iterable[str]) -> list[str]:
     for name in (part.strip() for value in values for part in value.split(",")):
         if name == UNFINISHED:
             states.extend(UNFINISHED_STATES)
-        elif name in STATES:
+        elif name in (*STATES, ATTENTION):
             states.append(name)
         else:
             raise typer.BadParameter(
-                f"Unknown status {name!r}. Valid statuses: {UNFINISHED}, {', '.join(STATES)}.", param_hint="--status"
+                f"Unknown status {name!r}. Valid statuses: {UNFINISHED}, {ATTENTION}, {', '.join(STATES)}.",
+                param_hint="--status",
             )
     return list(dict.fromkeys(states))
 

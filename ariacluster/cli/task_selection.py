@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, NoQuorum, TaskNotFound
-from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
+from ariacluster.domain.task import ATTENTION, FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 
@@ -80,8 +80,8 @@ async def first_tasks(
     client: NodeClient, matching: TaskFilter, sort: str, limit: int
 ) -> tuple[list[TaskResource], int]:
     """Return at most `limit` tasks, and how many match. Without `sort`: running, then waiting, then the last finished."""
-    parts = [(matching.status, sort)]
-    if not sort:
+    parts = [(matching.status, sort or "created")]
+    if not sort and ATTENTION not in matching.status:
         parts = [
             (wanted, key)
             for states, key in _BY_RELEVANCE

@@ -11,9 +11,16 @@ from ariacluster.cli.group_view import skipped_lines
 from ariacluster.cli.output import PIPE_WIDTH
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
-from ariacluster.domain.task import DEFAULT_PRIORITY, CopyState
+from ariacluster.domain.task import DEFAULT_PRIORITY, CopyState, Trouble
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import GroupResource, LiveResource, LocationResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import (
+    SERVER_WAITS,
+    GroupResource,
+    LiveResource,
+    LocationResource,
+    TaskResource,
+    TransferResource,
+)
 
 SHADES = "·░▒▓█"
 """How many of the pieces behind a cell are downloaded: from none to all."""
@@ -186,13 +193,19 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
     rows = [_row(task, ids[task.id], now) for task in tasks]
-    reasons = [Cell(reason_text(task), "red" if task.status == "failed" else "dim") for task in tasks]
+    reasons = [Cell(reason_text(task), _reason_style(task)) for task in tasks]
     if width >= PIPE_WIDTH and any(reason.text for reason in reasons):  # one line per task, for grep
         rows = [[*row, reason] for row, reason in zip(rows, reasons, strict=True)]
         lines = table([*_COLUMNS, Column("REASON", min_width=30)], rows, width)
     else:
         lines = table(_COLUMNS, rows, width, notes=reasons)
     return [*lines, Text(f"* {UNSYNCED}", style="dim")] if any(task.unsynced for task in tasks) else lines
+
+
+def _reason_style(task: TaskResource) -> str:
+    if task.status == "failed":
+        return "red"
+    return "yellow" if task.attention else "dim"
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
@@ -234,6 +247,8 @@ def reason_text(task: TaskResource) -> str:
     if task.status == "failed":
         error = task.error_message or task.reason
         return f"needs a new link: {error}" if task.needs_link and not (task.login_host or task.needs_login) else error
+    if task.attention == Trouble.CHOICE:
+        return f"choose its files: ariacluster task show {task.id}"
     if task.reason_code.startswith("placement."):  # `task show` says why its node was chosen
         return ""
     return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.")) else task.reason
@@ -290,6 +305,8 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
     if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
         label = "chosen for" if task.node_id else "waiting for" if task.status == "pending" else "reason"
+        if task.reason_code in SERVER_WAITS:
+            label = "reason"
         if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
             label = "files"
         facts.append((label, Text(plain(task.reason))))
@@ -323,7 +340,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("source", f"a {task.document} file" if task.document else None),
         ("info hash", task.info_hash),
         ("secrets", ", ".join(task.secrets)),
-        ("attempts", f"at most {task.max_attempts}" if task.attempt else None),
+        ("attempts", _attempt_limit(task)),
         ("added", _format_time(task.created_at, now)),
         ("changed", _format_time(task.updated_at, now)),
         ("cluster", UNSYNCED if task.unsynced else None),
@@ -340,6 +357,13 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     if len(task.files) > 1 or not task.locations:
         lines.extend(_files(task, width))
     return lines
+
+
+def _attempt_limit(task: TaskResource) -> str | None:
+    if not task.attempt:
+        return None
+    has_waited = any(failure.is_unreachable for failure in task.failures) and task.status != "failed"
+    return f"at most {task.max_attempts}" + ("; waiting for the server doesn't count" if has_waited else "")
 
 
 def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
@@ -406,8 +430,9 @@ def _attempts(task: TaskResource, width: int, now: datetime) -> list[Text]:
     if not task.failures:
         return []
     lines = [Text(), Text("Errors", style="bold")]
-    for failure in task.failures:
-        head = Text.assemble("  ", ("✗", "red"), f" attempt {failure.attempt} on {plain(failure.node_name)}  ")
+    for failure in task.shown_failures:
+        label = "no connection" if failure.is_unreachable else f"attempt {failure.attempt}"
+        head = Text.assemble("  ", ("✗", "red"), f" {label} on {plain(failure.node_name)}  ")
         body = Text(plain(failure.message))
         body.append(f" {plain(failure.detail)}" if failure.detail else "", style="dim")
         body.append(f" (error code {failure.aria2_code})" if failure.aria2_code else "", style="dim")

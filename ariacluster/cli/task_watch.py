@@ -12,7 +12,7 @@ from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.messages import to_text
-from ariacluster.protocol.resources import NodeResource, TaskResource
+from ariacluster.protocol.resources import SERVER_WAITS, NodeResource, TaskResource
 
 POLL_INTERVAL_S = 0.5
 """Seconds between two requests."""
@@ -65,6 +65,8 @@ def _has_reached(task: TaskResource, nodes: Collection[str]) -> bool:
 
 def milestone(task: TaskResource) -> tuple[object, ...]:
     """Return the parts of a task whose changes are worth a line: state, node, attempt, and what its files wait for."""
+    if task.reason_code in SERVER_WAITS:  # Each test of the connection has a new attempt number.
+        return task.status, task.reason_code
     obstacles = [(one.node, one.reason) for one in task.transfers if one.reason]
     return task.status, task.node_id, task.attempt, is_finished(task), bool(task.transfers and task.result), obstacles
 

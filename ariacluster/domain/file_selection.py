@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task import Task, TaskState, name_of
 from ariacluster.domain.torrent import TorrentFile
 from ariacluster.domain.url_parser import fields, split
 
@@ -107,3 +108,16 @@ def padding_of(files: Sequence[TorrentFile], options: Mapping[str, str]) -> tupl
 def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> bool:
     """Return whether both option sets select the same files."""
     return all(options.get(name) == others.get(name) for name in (SELECT_FILE, *METALINK_FILTERS))
+
+
+def file_choice(task: Task) -> str | None:
+    """Return `fetching` or `ready` if the user is to choose among the files of a torrent; see `TaskResource`."""
+    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.listing:
+        return None
+    if task.torrent:
+        has_started = task.checkpoint is not None and task.checkpoint.completed > 0
+        return "ready" if task.state is TaskState.PAUSED and not has_started else None
+    # Any link may have the option, and most others lead to a plain file.
+    is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
+    is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
+    return "fetching" if is_torrent and is_active and not task.metadata else None  # only the first torrent pauses it

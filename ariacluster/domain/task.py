@@ -80,6 +80,28 @@ FINAL = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED})
 
 UNFINISHED_STATES = tuple(state.value for state in TaskState if state not in FINAL)
 
+ATTENTION = "attention"
+"""In a filter, this status selects the tasks that have any `Trouble`."""
+
+
+class Trouble(StrEnum):
+    """Why a task needs the user's attention."""
+
+    FAILED = "failed"
+    LOST = "lost"
+    """It is completed, but no node has all its files any more."""
+    NO_TARGET = "no_target"
+    """Its `deliver_to` matches no node."""
+    NO_NODE = "no_node"
+    """No node has the name or the tags that it requires."""
+    NO_ROOM = "no_room"
+    NO_SERVER = "no_server"
+    """Its server has been unreachable for long, or its name is probably misspelled."""
+    HELD = "held"
+    """The cluster has paused it, and its reason says why."""
+    CHOICE = "choice"
+    """It is paused until the user has chosen among its files."""
+
 
 class Transition(NamedTuple):
     """A transition from any of `sources` to `target`. `when` describes its cause."""

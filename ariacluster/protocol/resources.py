@@ -7,16 +7,20 @@ Texts for users, such as `reason`, are in English. For programs and translations
 """
 
 from datetime import date, datetime
+from itertools import pairwise
 
 import msgspec
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.listing import Skipped
-from ariacluster.domain.task import Copies
+from ariacluster.domain.task import Copies, FailureKind
 from ariacluster.messages import Values, message, text_fields
 from ariacluster.protocol.problems import Problem
 from ariacluster.units import format_size
+
+SERVER_WAITS = ("waiting.unknown_host", "waiting.no_connection")
+"""Reason codes of a task that can't reach its server."""
 
 
 class NamedId(msgspec.Struct, frozen=True):
@@ -78,6 +82,11 @@ class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
     message_code: str = ""
     message_values: Values = {}
     detail: str = ""
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether the server could not be reached. The download then waits for it, which uses up no attempt."""
+        return self.kind == FailureKind.UNREACHABLE
 
     @property
     def aria2_code(self) -> int:
@@ -299,12 +308,22 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     pausing a group, doesn't affect them."""
     group: GroupResource | None = None
     worker_id: str | None = None
+    attention: str | None = None
+    """Why it needs your attention, if it does: `failed`, `lost` (its files), `no_target`, `no_node`, `no_room`, `no_server`,
+    `held` (paused by the cluster) or `choice` (of its files)."""
 
     @property
     def hosts_to_trust(self) -> list[str]:
         """The hosts that get the task's login so far, and `login_host`."""
         hosts = [*self.options.get(TRUSTED_HOSTS, "").split(","), self.login_host or ""]
         return list(dict.fromkeys(filter(None, map(str.strip, hosts))))
+
+    @property
+    def shown_failures(self) -> list[AttemptResource]:
+        """`failures` for people. Of several failed connections in a row, only the last one is listed."""
+        pairs = pairwise(self.failures)
+        earlier = [failure for failure, following in pairs if not (failure.is_unreachable and following.is_unreachable)]
+        return [*earlier, *self.failures[-1:]]
 
     @property
     def has_lost_files(self) -> bool:
@@ -672,3 +691,7 @@ class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     revision: int = 0
     speed_limit: int = 0
     slow_mode: bool = False
+    needs_attention: int = 0
+    """The number of tasks that can't go on without you, or have lost their files. The filter `status=attention` lists them."""
+    attention_by_kind: dict[str, int] = {}
+    """The same tasks by their field `attention`. Those that are `lost` are among the completed ones in `tasks_by_status`."""

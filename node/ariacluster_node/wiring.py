@@ -66,6 +66,7 @@ from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
+from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.standalone.service import Standalone
@@ -82,6 +83,7 @@ from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.contents import TaskContents
 from ariacluster_node.tasks.file_pages import FilePages
@@ -171,7 +173,14 @@ class Wiring:
         """List the background services that run as long as the node does."""
         incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
         arrivals = Arrivals(self.settings, self.replica, self.adapters.stored_files, self.listings, self.adapters.clock)
-        return [self.event_hub.run, self.counters.run, incidents.run, arrivals.run, self.home_networks.run]
+        return [
+            self.event_hub.run,
+            self.counters.run,
+            incidents.run,
+            arrivals.run,
+            self.home_networks.run,
+            self.attention.run,
+        ]
 
     def cluster_services(self) -> list[Service]:
         """List the background services that run while the node is in a cluster. They start again in the next one."""
@@ -366,6 +375,7 @@ class Wiring:
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
         localhost_links = None if self.settings.allow_local or self.settings.witness else self.localhost_links
         self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, localhost_links)
+        self.attention = attention = AttentionIndex(replica, node_status, clock)
         self.cluster_status = ClusterStatus(
             replica,
             node_status,
@@ -376,7 +386,8 @@ class Wiring:
             self.home_networks,
             self.bootstrap,
             clock,
-            self.copy_scheduler.problems,
+            lambda: [*setting_problems(replica.state), *self.copy_scheduler.problems()],
+            attention.counts,
         )
         owner_token = secrets.token_hex(32)
         authenticator = Authenticator(local_node, clock, owner_token)
@@ -389,10 +400,10 @@ class Wiring:
             self.copy_keeper,
             peer_client,
         )
-        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
+        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, attention, clock)
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
-        task_query = TaskQuery(replica, task_actions, node_actions, task_index, self.contents, clock)
+        task_query = TaskQuery(replica, task_actions, node_actions, task_index, attention, self.contents, clock)
         self.groups = Groups(
             replica=replica,
             local_node=local_node,
@@ -432,8 +443,9 @@ class Wiring:
             notifications=self.notifications,
             history=history,
             task_query=task_query,
+            attention=attention,
             submissions=self.submissions,
-            bulk_actions=BulkActions(replica, task_query, task_actions, node_actions),
+            bulk_actions=BulkActions(replica, task_query, task_actions, node_actions, attention),
             file_pages=FilePages(
                 replica, self.cluster_status, self.task_files, self.listings, self.group_downloads, peer_client
             ),

@@ -13,7 +13,7 @@ from ariacluster_node.state.retry import (
     BAD_RESPONSE,
     CANNOT_RESUME,
     CAUSES,
-    MAX_OUTAGE_MS,
+    MAX_UNREACHABLE_MS,
     NO_CONNECTION,
     UNKNOWN_HOST,
     cause,
@@ -52,7 +52,7 @@ def test_failures_of_any_kind_are_bounded(story: list[tuple[FailureKind, int]], 
         apply(state, Proposal(id=str(len(state.recent_proposals)), at=now, node="a", commands=commands))
 
     report(*map(Register, members), Submit("t", TaskSpec(urls=("http://one/f",))))
-    while state.tasks["t"].state is TaskState.PENDING and now < 3 * MAX_OUTAGE_MS:
+    while state.tasks["t"].state is TaskState.PENDING and now < 2 * MAX_UNREACHABLE_MS:
         commands = decide(state, crew, now, node_timeout=20)
         report(*commands)
         for command in commands:

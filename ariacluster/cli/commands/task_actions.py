@@ -29,7 +29,7 @@ from ariacluster.cli.task_options import (
 from ariacluster.cli.task_selection import describe_task, find_task, read_references, resolve_name
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, NoLeader
-from ariacluster.domain.task import HERE, PRIORITIES, TRANSITIONS, TaskState
+from ariacluster.domain.task import ATTENTION, HERE, PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BulkResult, TaskResource
@@ -86,7 +86,11 @@ ACTIONS = {
         "retry",
         "queued again",
         "Retry failed or canceled tasks. For a completed task, retry its copies, or download lost files again.",
-        ["ariacluster task retry 1f2e3d4c", "ariacluster task retry --status failed --search mirror.example --yes"],
+        [
+            "ariacluster task retry 1f2e3d4c",
+            "ariacluster task retry --status attention",
+            "ariacluster task retry --status failed --search mirror.example --yes",
+        ],
     ),
     "cancel": Action(
         "cancel",
@@ -181,7 +185,7 @@ async def rm(
 
 async def edit(
     invocation: Invocation,
-    task: TaskArgument,
+    tasks: TaskArguments,
     out: Annotated[
         str | None, typer.Option("--out", "-O", metavar="NAME", help="File name; '' for the name from the server.")
     ] = None,
@@ -251,7 +255,7 @@ async def edit(
         ),
     ] = None,
 ) -> int:
-    """Change the options of a task. A running task keeps its partial file.
+    """Change the options of tasks. A running task keeps its partial file.
 
     To change the links use `task relink`; to move a running download use `task move`.
     """
@@ -291,7 +295,7 @@ async def edit(
             changes["deliver_to"] = await node_on_this_machine(client)
         return await client.edit(ref, TaskPatch(**changes))
 
-    return await _for_each(invocation, [task], run, ARGUMENTS)
+    return await _for_each(invocation, read_references(tasks), run, ARGUMENTS)
 
 
 async def move(
@@ -434,6 +438,8 @@ def _question(action: Action, selection: str, freed_bytes: int) -> str:
 async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFilter, yes: bool) -> int:
     output = invocation.output
     description = describe_filter(matching)
+    # `status` advises this command with the number of downloads, and it deletes nothing.
+    yes = yes or (action.name == "retry" and matching.status == [ATTENTION])
     if not matching.status:
         # Select only tasks that allow the action: the others would be reported as errors.
         sources = TRANSITIONS[action.name].sources if action.name in TRANSITIONS else frozenset(TaskState)

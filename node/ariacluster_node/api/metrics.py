@@ -122,6 +122,10 @@ class NodeCollector(Collector):
         for task_state in TaskState:
             tasks.add_metric([task_state.value], len(state.by_state[task_state]))
         yield tasks
+        troubled = sum(self._services.attention.counts().values())
+        yield _gauge(
+            "tasks_needing_attention", "Tasks that can't go on without you, or have lost their files.", troubled
+        )
         assigned = GaugeMetricFamily("ariacluster_node_tasks", "Tasks assigned to the node.", labels=["node", "status"])
         for member in state.members.values():
             idle = state.idle_count(member.id)

@@ -23,6 +23,7 @@ from ariacluster_node.lock.service import LockService
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.live_details import LiveDetails
@@ -49,6 +50,7 @@ class Services:
     settings: SettingsService
     history: HistoryService
     task_query: TaskQuery
+    attention: AttentionIndex
     submissions: Submissions
     groups: Groups
     bulk_actions: BulkActions

@@ -11,7 +11,7 @@ from ariacluster.domain.errors import (
     Unavailable,
 )
 from ariacluster.domain.file_types import FILE_TYPES
-from ariacluster.domain.task import MAX_TEXT, TaskState
+from ariacluster.domain.task import ATTENTION, MAX_TEXT, TaskState
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
@@ -171,7 +171,11 @@ async def bulk(request: web.Request) -> web.Response:
     "List tasks",
     list[resources.TaskResource],
     parameters=(
-        Parameter("status", f"Only tasks with one of these statuses: {', '.join(TaskState)}.", COMMA_LIST),
+        Parameter(
+            "status",
+            f"Only tasks with one of these statuses: {', '.join(TaskState)}. `{ATTENTION}` selects those that need you.",
+            COMMA_LIST,
+        ),
         Parameter("node", "Only tasks that run on this node, or whose files went there: its id or name.", TEXT),
         Parameter("tag", "Only tasks with this tag: `KEY=VALUE` or `KEY`.", COMMA_LIST),
         Parameter(

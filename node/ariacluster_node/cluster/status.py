@@ -10,7 +10,7 @@ import msgspec
 from ariacluster.domain.errors import NotReady
 from ariacluster.domain.member import Member
 from ariacluster.domain.speed_limit import current_limit, is_slow
-from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, name_of
+from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message, message_or_text, shorten, split, to_text
 from ariacluster.protocol.resources import (
     ClusterResource,
@@ -151,6 +151,11 @@ def _holders_of(task: Task) -> _Holders:
     return _Holders(tuple(occupied_folders(task)), tuple(safe))
 
 
+def _attention_problems(troubles: dict[Trouble, int]) -> list[str]:
+    kinds = [message(f"attention.kind.{trouble}", n=count) for trouble, count in troubles.items()]
+    return [message("attention.count", n=sum(troubles.values()), kinds=kinds)] if troubles else []
+
+
 class ClusterStatus:
     """Resources of the cluster and its nodes, from the cluster state and the latest status reports."""
 
@@ -165,9 +170,11 @@ class ClusterStatus:
         home_networks: HomeNetworks,
         bootstrap: Bootstrap,
         clock: ClusterClock,
-        copy_problems: Callable[[], list[str]] = list,
+        file_problems: Callable[[], list[str]] = list,
+        count_troubles: Callable[[], dict[Trouble, int]] = dict,
     ) -> None:
-        self._copy_problems = copy_problems
+        self._file_problems = file_problems
+        self._count_troubles = count_troubles
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
         self._only_copies = OnlyCopies(replica)
@@ -194,7 +201,14 @@ class ClusterStatus:
         state = self._replica.state
         nodes = self.nodes()
         online = [node for node in nodes if node.status != "offline"]
-        problems = [*self._cluster_problems(), *self._node_problems(online), *self._copy_problems(), *self._holds()]
+        troubles = self._count_troubles()
+        problems = [
+            *self._cluster_problems(),
+            *self._node_problems(online),
+            *self._file_problems(),
+            *_attention_problems(troubles),
+            *self._holds(),
+        ]
         slots = sum(node.total_slots for node in online)
         slots = min(slots, self._replica.state.settings.max_downloads or slots)
         used = min(slots, sum(min(node.used_slots, node.total_slots) for node in online))
@@ -216,6 +230,8 @@ class ClusterStatus:
             revision=self._replica.local_revision + (status.applied if (status := self._replica.status) else 0),
             speed_limit=current_limit(state.settings, now, minute),
             slow_mode=is_slow(state.settings, now, minute),
+            needs_attention=sum(troubles.values()),
+            attention_by_kind={trouble.value: count for trouble, count in troubles.items()},
         )
 
     def cluster(self) -> ClusterResource:

@@ -8,14 +8,14 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import CopyJob, FailureKind, Task
-from ariacluster.messages import message
+from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
+from ariacluster.messages import message, parse
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
-from ariacluster_node.state.origin_servers import Access, Hold, hold_reason, origins_of, with_cause
+from ariacluster_node.state.origin_servers import Access, Hold, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
-from ariacluster_node.state.retry import SERVER_PROBLEMS, counts_tries
+from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
 from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView
 
 PREFETCH_TASKS = 2
@@ -352,7 +352,7 @@ def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | No
 def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
     """Return why a pending task has no node yet."""
     if task.not_before > now:
-        return _delay_reason(task, now)
+        return server_wait_reason(state, task, now) or _delay_reason(task, now)
     if reason := keeper_wait_reason(task, (c.view for c in candidates)):
         return reason
     requirements = requirements_of(task)
@@ -378,7 +378,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         return message(NO_ROOM_BESIDE_OLDER, error=reason, id=task.id) if keeps_older else reason
     suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
     with_room = [c for c in suitable if c.accepts(task)]
-    if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):
+    nodes = {c.id for c in with_room or suitable}
+    if held := server_wait_reason(state, task, now) or origin_wait_reason(state, task, nodes, now):
         return held
     if state.downloads_left() <= 0:
         return message("waiting.max_downloads", n=state.settings.max_downloads)
@@ -412,16 +413,37 @@ def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], 
 
 
 def _unreachable_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
-    """Return a sentence if none of the nodes can reach the task's servers, with the time of the next attempt."""
+    """Return a sentence if none of the nodes can reach the task's servers."""
     if not state.outages or counts_tries(task):
         return ""
     origins = origins_of(task.spec)
     if any(state.access_of(node, origins, now) is not Access.NONE for node in nodes):
         return ""
-    next_try = min((one.until for o in origins for one in state.outages[o].values() if one.until > now), default=now)
     # The nodes may have different causes. That of a node that can run the task comes first.
     *_, cause = max((node in nodes, one.until, one.cause) for o in origins for node, one in state.outages[o].items())
-    if any(state.probes(node, origins) for node in nodes) or next_try <= now:
-        return with_cause(cause, message("waiting.probe", servers=origins), "")
-    time = format_wait((next_try - now) / 1000)
-    return with_cause(cause, message("waiting.unreachable", servers=origins, time=time), time)
+    own = connection_failure(task)
+    return _no_server_reason(own.message if own else cause)
+
+
+def server_wait_reason(state: ClusterState, task: Task, now: int) -> str:
+    """Return why the task waits for a server that it can't reach, or empty if it doesn't. The sentence stays the same while
+    the nodes test the connection."""
+    is_scheduled = task.spec.not_before > now
+    if task.state not in (TaskState.PENDING, TaskState.QUEUED) or is_scheduled or counts_tries(task):
+        return ""
+    origins, own = origins_of(task.spec), connection_failure(task)
+    outage = common_outage(state.outages, origins, now)
+    if own is None:
+        return _no_server_reason(outage.cause) if outage else ""
+    is_testing = task.assigned_to is not None and state.probes(task.assigned_to, origins)
+    # The servers of a Metalink or a list of links are not tracked, so only the task's next attempt can tell.
+    is_still_down = outage is not None or not origins
+    return _no_server_reason(own.message) if is_still_down or is_testing or task.not_before > now else ""
+
+
+def _no_server_reason(error: str) -> str:
+    """Return the reason for waiting after this error, which may be empty if it is unknown."""
+    if (parsed := parse(error)) and parsed[0] == "group.file_error":  # Each attempt may name another file.
+        error = str(parsed[1].get("error", ""))
+    code = "waiting.unknown_host" if is_unknown_host(error) else "waiting.no_connection"
+    return message(code, error=error or "failure.unreachable")

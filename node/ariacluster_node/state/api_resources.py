@@ -4,7 +4,7 @@ import re
 from datetime import UTC, datetime
 
 from ariacluster import credential_detection
-from ariacluster.domain.file_selection import PAUSE_METADATA
+from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
@@ -84,7 +84,7 @@ def task_resource(
         deliver_to_name=task.spec.deliver_to and names.get(task.spec.deliver_to, task.spec.deliver_to),
         file_type=file_type(task),
         source=task.source or None,
-        file_choice=_file_choice(task),
+        file_choice=file_choice(task),
         needs_link=_needs_link(task) and not (task.listing or _is_folder_link(task)),
         needs_login=_needs_login(task),
         is_folder_link=_is_folder_link(task),
@@ -94,18 +94,6 @@ def task_resource(
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
     )
-
-
-def _file_choice(task: Task) -> str | None:
-    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.listing:
-        return None
-    if task.torrent:
-        has_started = task.checkpoint is not None and task.checkpoint.completed > 0
-        return "ready" if task.state is TaskState.PAUSED and not has_started else None
-    # Any link may have the option, and most others lead to a plain file.
-    is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
-    is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
-    return "fetching" if is_torrent and is_active and not task.metadata else None  # only the first torrent pauses it
 
 
 def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:

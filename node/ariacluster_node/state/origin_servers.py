@@ -79,18 +79,27 @@ def access(outages: Mapping[str, Outage], node: str, now: int) -> Access:
     return Access.NONE if own.consecutive_failures and own.until > now else Access.PROBE
 
 
+def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[str, ...], now: int) -> Outage | None:
+    """Return the outage that began last, if no node that has tried can reach any of these origins. `outages`: by origin and
+    node."""
+    found = []
+    for origin in origins:
+        recent = [outage for outage in outages.get(origin, {}).values() if outage.until + BACKOFF_RESET_MS > now]
+        failing = [outage for outage in recent if outage.consecutive_failures]
+        is_reached = any(not outage.consecutive_failures and not outage.probe for outage in recent)
+        if is_reached or not failing:
+            return None
+        found.append(min(failing, key=lambda outage: outage.since))
+    return max(found, key=lambda outage: outage.since, default=None)
+
+
 def hold_reason(origin: str, hold: Hold, now: int) -> str:
     """Return why all nodes wait for an origin, and for how long."""
     time = format_wait((hold.until - now) / 1000)
-    return with_cause(hold.cause, message("waiting.throttled", server=origin, time=time), time)
-
-
-def with_cause(cause: str, reason: str, time: str) -> str:
-    """Add the last failure to a `reason` that blames the server of a link. Replace it if another host is at fault. `time`:
-    until the next attempt, empty while one runs."""
-    if cause.startswith(("failure.proxy ", "failure.redirected ")):
-        return message("waiting.retry", reason=cause, time=time) if time else message("waiting.testing", reason=cause)
-    return message("waiting.cause", reason=reason, error=cause) if cause else reason
+    if hold.cause.startswith(("failure.proxy ", "failure.redirected ")):  # Another host is at fault.
+        return message("waiting.retry", reason=hold.cause, time=time)
+    reason = message("waiting.throttled", server=origin, time=time)
+    return message("waiting.cause", reason=reason, error=hold.cause) if hold.cause else reason
 
 
 def origins_of(spec: TaskSpec) -> tuple[str, ...]:

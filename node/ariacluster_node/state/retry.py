@@ -27,7 +27,10 @@ MAX_RETRY_AFTER_MS = 24 * 3_600_000
 """Longest wait that an origin can ask for."""
 
 MAX_OUTAGE_MS = 24 * 3_600_000
-"""How long tasks are retried while their server is busy or unreachable. A wrong host name looks the same."""
+"""How long tasks are retried while their server is busy."""
+
+MAX_UNREACHABLE_MS = 3 * MAX_OUTAGE_MS
+"""How long they are retried while it is unreachable: a weekend without internet. A wrong host name looks the same."""
 
 MIN_DELAY_MS = 1_000
 """Shortest delay before any retry, whatever the settings say."""
@@ -112,7 +115,7 @@ T, U = FailureKind.THROTTLED, FailureKind.UNREACHABLE
 
 SERVER_PROBLEMS = frozenset({T, U})
 """Server problems that say nothing about the file or the node: they do not count as failed attempts and end only after
-`MAX_OUTAGE_MS`."""
+`MAX_OUTAGE_MS` or `MAX_UNREACHABLE_MS`."""
 
 CAUSES: dict[int, Cause] = {
     UNKNOWN_ERROR: Cause(O, True, "failure.connection"),
@@ -191,6 +194,24 @@ def counts_tries(task: Task, fetched: int = 0) -> bool:
     if "max-tries" in task.spec.options:
         return number_option(task.spec, "max-tries") > 0
     return not (fetched or task.checkpoint or (task.data_node and any(f.fetched for f in task.failures)))
+
+
+def connection_failure(task: Task) -> Failure | None:
+    """Return the task's last failure if it got no connection to its server, and so waits for it without using up attempts."""
+    # A torrent can go on with its peers alone.
+    if not task.failures or task.torrent or counts_tries(task):
+        return None
+    last = task.failures[-1]
+    return last if last.kind is FailureKind.UNREACHABLE and last.code in (UNKNOWN_HOST, NO_CONNECTION) else None
+
+
+def is_unknown_host(error: str) -> bool:
+    """Return whether the message, or an error that it quotes, says that the server's name was not found."""
+    while parsed := parse(error):
+        if parsed[0] in ("failure.lookup", "failure.server_name"):
+            return True
+        error = str(parsed[1].get("error", ""))
+    return False
 
 
 def max_attempts(task: Task, settings: ClusterSettings) -> int:
@@ -338,7 +359,8 @@ def next_attempt(
     if sum(f.kind is FailureKind.CONTENT for f in failures) >= max(MAX_CONTENT_FAILURES, 1 + mirrors):
         return GiveUp(message("failure.again", error=failure.message))
     requested_delay = min(retry_after, MAX_RETRY_AFTER_MS) if failure.kind is FailureKind.THROTTLED else 0
-    if failure.since and failure.at - failure.since >= MAX_OUTAGE_MS + requested_delay:
+    longest_wait = MAX_UNREACHABLE_MS if failure.kind is FailureKind.UNREACHABLE else MAX_OUTAGE_MS + requested_delay
+    if failure.since and failure.at - failure.since >= longest_wait:
         hours = (failure.at - failure.since) // 3_600_000
         return GiveUp(message("failure.hours", hours=hours, error=failure.message))
     counts = counts_as_attempt(task, failure)

@@ -30,6 +30,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.history import Note
+from ariacluster_node.state.retry import connection_failure
 
 KIND_BY_COMMAND: dict[type, Kind] = {
     Submit: Kind.TASK_SUBMITTED,
@@ -109,6 +110,15 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
     return None
 
 
+def _repeats_outage(kind: Kind, task: Task) -> bool:
+    """Return whether the event only comes from testing a server that is known to be unreachable. That may go on for days."""
+    if (failure := connection_failure(task)) is None:
+        return False
+    if kind is Kind.TASK_ATTEMPT_FAILED:
+        return failure.since < failure.at
+    return kind in (Kind.TASK_ASSIGNED, Kind.TASK_RELEASED)
+
+
 def note_of(command: Command, before: Task | None, after: Task | None, members: Mapping[str, Member]) -> Note | None:
     """Return the event that `command` caused, if any; see `kind_of`."""
     kind = kind_of(command, before, after)
@@ -116,6 +126,8 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         return None
     task = after or before
     assert task is not None
+    if _repeats_outage(kind, task):
+        return None
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec
         return Note(

@@ -31,6 +31,7 @@ from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.resources import TaskResources, keeping_nodes, spared_keepers
 from ariacluster_node.tasks.submit import Submissions, refuse_group
 
@@ -59,7 +60,15 @@ KEEP_DELAY_MS = 5_000
 class TaskActions:
     """Changes single tasks, and returns them as API resources."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, submissions: Submissions, clock: Clock) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        submissions: Submissions,
+        attention: AttentionIndex,
+        clock: Clock,
+    ) -> None:
+        self._attention = attention
         self._replica = replica
         self._node_status = node_status
         self._submissions = submissions
@@ -217,7 +226,7 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
-        return map(TaskResources(self._replica, self._node_status, self._clock.now()).describe, tasks)
+        return map(TaskResources(self._replica, self._node_status, self._attention, self._clock.now()).describe, tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 

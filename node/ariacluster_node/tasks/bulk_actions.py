@@ -14,9 +14,11 @@ from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.scheduler.attention import RETRY_HELPS, advice_for
 from ariacluster_node.state.commands import Command, Remove
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
+from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
@@ -48,8 +50,14 @@ class BulkActions:
     """Runs an action on many tasks."""
 
     def __init__(
-        self, replica: Replica, task_query: TaskQuery, task_actions: TaskActions, node_actions: NodeActions
+        self,
+        replica: Replica,
+        task_query: TaskQuery,
+        task_actions: TaskActions,
+        node_actions: NodeActions,
+        attention: AttentionIndex,
     ) -> None:
+        self._attention = attention
         self._replica = replica
         self._task_query = task_query
         self._task_actions = task_actions
@@ -69,6 +77,8 @@ class BulkActions:
         if selector.selects_all:
             raise InvalidInput("request.no_filter", field="matching")
         run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
+        if request.action == "retry" and selector.attention:
+            run = self._retry_troubled
         done: list[str] = []
         found = await self._task_query.matching(selector)
         groups = self._replica.state.groups.keys() & found if request.action in DESTRUCTIVE_ACTIONS else set()
@@ -107,6 +117,24 @@ class BulkActions:
             await self._task_actions.refresh_copies(task_ids)
         outcomes = await self._replica.propose_many(list(map(COMMANDS[action], task_ids)), at_once=MAX_IN_FLIGHT)
         return [by_code(refusal.code)(refusal.detail) if refusal else None for refusal in outcomes]
+
+    async def _retry_troubled(self, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
+        """Retry the tasks that it can help. The others are refused with the command that they need."""
+        advice = self._advice(task_ids)
+        retried = [task_id for task_id in task_ids if task_id not in advice]
+        outcomes = dict(zip(retried, await self._propose("retry", retried), strict=True))
+        # A task can have a second trouble behind the first, such as a target that is gone.
+        advice |= self._advice(retried)
+        return [advice.get(task_id) or outcomes[task_id] for task_id in task_ids]
+
+    def _advice(self, task_ids: Sequence[str]) -> dict[str, AriaClusterError]:
+        """Return an error for each task with a trouble that a retry doesn't help."""
+        advice: dict[str, AriaClusterError] = {}
+        judge = self._attention.judge()
+        for task in map(self._replica.state.tasks.get, task_ids):
+            if task and (trouble := self._attention.trouble_of(task, judge)) and trouble not in RETRY_HELPS:
+                advice[task.id] = Conflict(advice_for(task, trouble))
+        return advice
 
     def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
         """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""

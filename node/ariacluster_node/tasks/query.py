@@ -22,7 +22,7 @@ from sortedcontainers import SortedList
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
-from ariacluster.domain.task import DOWNLOADED, Task, TaskState, name_of
+from ariacluster.domain.task import ATTENTION, DOWNLOADED, Task, TaskState, name_of
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
@@ -35,6 +35,7 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.contents import TaskContents
 
 CHUNK_SIZE = 500
@@ -123,20 +124,22 @@ class TaskSelector(NamedTuple):
     q: str = ""
     files: FileSelector | None = None
     name: str = ""
+    attention: bool = False
+    """Whether the tasks that need attention match, as an alternative to `states`."""
 
     @property
     def by_state_only(self) -> bool:
         """Whether it has no condition except `states`, which the state's own indexes can answer."""
-        return not (self.ids or self.node or self.tags or self.q or self.files or self.name)
+        return not (self.ids or self.node or self.tags or self.q or self.files or self.name or self.attention)
 
     @property
     def selects_all(self) -> bool:
         return self.by_state_only and not self.states
 
     def fits(self, task: Task) -> bool:
-        """Return whether the task meets all conditions except `q`."""
+        """Return whether the task meets all conditions except `q`. With `attention`, any state passes."""
         return (
-            (not self.states or task.state in self.states)
+            (not self.states or self.attention or task.state in self.states)
             and (self.node is None or self.node.fits(task))
             and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
             and (self.files is None or self.files.fits(task))
@@ -156,7 +159,8 @@ class TaskSelector(NamedTuple):
         if not all(word in search_text(task) for word in self.q.split()):  # the search has only found a file
             return True
         may_have_files = task.attempt > 0 and task.state not in DOWNLOADED
-        return deletes_files and may_have_files and bool(self.states) and TaskState.COMPLETED not in self.states
+        selects_by_status = bool(self.states) or self.attention
+        return deletes_files and may_have_files and selects_by_status and TaskState.COMPLETED not in self.states
 
 
 class Page(NamedTuple):
@@ -192,6 +196,7 @@ class TaskQuery:
         task_actions: TaskActions,
         node_actions: NodeActions,
         task_index: "TaskIndex",
+        attention: AttentionIndex,
         contents: TaskContents,
         clock: Clock,
     ) -> None:
@@ -199,6 +204,7 @@ class TaskQuery:
         self._task_actions = task_actions
         self._node_actions = node_actions
         self._task_index = task_index
+        self._attention = attention
         self._contents = contents
         self._clock = clock
         self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
@@ -209,7 +215,8 @@ class TaskQuery:
         member = self._node_actions.find(request.node) if request.node is not None else None
         return TaskSelector(
             ids=frozenset(one.lower() for one in request.ids),
-            states=frozenset(map(_parse_state, request.status)),
+            states=frozenset(_parse_state(status) for status in request.status if status != ATTENTION),
+            attention=ATTENTION in request.status,
             node=NodeSelector(member.id, member.folder) if member else None,
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_parse_words(request.q),
@@ -318,6 +325,8 @@ class TaskQuery:
     async def _seqs(self, selector: TaskSelector, sort: str) -> "array[int]":
         """Return the sequence numbers of all matching tasks in order. Snapshots share the result, so it must not be
         modified."""
+        if selector.attention:
+            return await self._seqs_with_attention(selector, sort)
         if selector.ids and sort == "created":
             tasks = self._replica.state.tasks
             chosen = {task.seq for i in selector.ids if (task := tasks.get(i))}
@@ -340,6 +349,14 @@ class TaskQuery:
             del self._cache[next(iter(self._cache))]
         self._cache[cache_key] = CachedResult(version, now, found)
         return found
+
+    async def _seqs_with_attention(self, selector: TaskSelector, sort: str) -> "array[int]":
+        """Like `_seqs`. The result is not cached, because a task can come to need attention without any change of the state."""
+        wanted = await self._attention.seqs()
+        for task_state in selector.states:
+            wanted.update(_seqs_of(self._replica.state, task_state))
+        others = await self._seqs(selector._replace(attention=False, states=frozenset()), sort)
+        return array("Q", filter(wanted.__contains__, others))
 
     async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
         """Return the matching tasks. Works in chunks, as each condition takes about 10 ms for 100,000 tasks, which would
@@ -395,7 +412,7 @@ def _parse_state(state: str) -> TaskState:
     try:
         return TaskState(state)
     except ValueError:
-        valid = ", ".join(TaskState)
+        valid = ", ".join([*TaskState, ATTENTION])
         raise InvalidInput("request.state", name=repr(state), valid=valid, field="status") from None
 
 

@@ -5,13 +5,21 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState, Trouble
 from ariacluster.messages import message
-from ariacluster.protocol.resources import GroupResource, NamedId, SkippedResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import (
+    SERVER_WAITS,
+    GroupResource,
+    NamedId,
+    SkippedResource,
+    TaskResource,
+    TransferResource,
+)
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.scheduler.attention import Judge
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.file_locations import (
@@ -25,6 +33,7 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.status_report import Progress
+from ariacluster_node.tasks.attention_index import AttentionIndex
 
 ALMOST_DONE = 99.99
 """The most percent that a group shows while files are missing."""
@@ -33,7 +42,7 @@ ALMOST_DONE = 99.99
 class TaskResources:
     """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, now: int) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, attention: AttentionIndex, now: int) -> None:
         self._replica = replica
         self._node_status = node_status
         self._now = now
@@ -42,6 +51,8 @@ class TaskResources:
         self._candidates = decisions.candidates(state, node_status.views())
         self._copies = CopyResources(state, self._candidates, now)
         self._folders = folders_of(state.members)
+        self._attention = attention
+        self._judge = Judge(state, self._candidates, now)
 
     def describe(self, task: Task) -> TaskResource:
         progress = self._node_status.last_progress(task)
@@ -60,7 +71,14 @@ class TaskResources:
                 reason = message("standalone.paused_here", nodes=spared)
         if self._waits_for_unreachable_nodes(task):
             reason, fields["can_retry_copies"] = "standalone.cut_off", True
+        if trouble := self._attention.trouble_of(task, self._judge):
+            fields["attention"] = trouble.value
+        if trouble is Trouble.NO_TARGET:
+            reason = message("file_error.no_target", node=task.spec.deliver_to)
         reason = reason or self._reason(task, progress)
+        if task.state is TaskState.QUEUED and reason.startswith(SERVER_WAITS):
+            # For users, the task goes on waiting while a node tests the connection.
+            fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
 
@@ -110,7 +128,7 @@ class TaskResources:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
-        return task.reason
+        return placement.server_wait_reason(self._state, task, self._now) or task.reason
 
 
 def keeping_nodes(group: Task, folders: Folders) -> list[Member]:

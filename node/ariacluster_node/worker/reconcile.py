@@ -18,6 +18,7 @@ from ariacluster.domain.task import DOWNLOADED, Result, Task, TaskSpec, TaskStat
 from ariacluster_node.aria2.interface import Download, FetchedDocument
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key
+from ariacluster_node.state.retry import connection_failure, counts_tries
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 
 
@@ -274,11 +275,20 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
             yield ReportStarted(task, size)  # only a started task keeps its partial data
         case "error" | "removed":
             yield ReportFailed(task, download)
+        case "active" if _is_testing_server(task, probes) and not download.speed:
+            pass  # The task must not look as if it downloads each time that it tries to connect.
         case "active" if task.state is TaskState.QUEUED or 10 * size > 11 * task.size:
             # Report again when it grows by more than 10 %, as with Metalinks: each report is a log entry.
             yield ReportStarted(task, size)
         case "active" if task.id in probes and download.speed > 0:
             yield ReportStarted(task, size)  # the server answers again, so tasks that wait for it can run
+
+
+def _is_testing_server(task: Task, probes: Collection[str]) -> bool:
+    """Return whether the task has yet to start, and its server could not be reached the last time."""
+    if task.state is not TaskState.QUEUED or task.torrent or counts_tries(task):
+        return False
+    return task.id in probes or connection_failure(task) is not None
 
 
 def _should_seed(node: str, download: Download, task: Task | None) -> bool:

@@ -220,7 +220,7 @@ async def test_unknown_host_is_shown_as_the_reason(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
         task = await submit(node, "http://no-such-host.invalid/x")
-        await wait_for_reason(node, task, "no-such-host.invalid:80 cannot be reached. Next attempt in")
+        await wait_for_reason(node, task, "Waiting: server not found. The name no-such-host.invalid")
 
 
 async def test_metalink_waits_for_its_unreachable_mirror(tmp_path: Path) -> None:
@@ -228,7 +228,7 @@ async def test_metalink_waits_for_its_unreachable_mirror(tmp_path: Path) -> None
     async with nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
         _, task = await node.post("/tasks", {"metalink": b64encode(document).decode(), "max_attempts": 1})
-        await wait_for_reason(node, task["id"], "be reached. Next attempt in")
+        await wait_for_reason(node, task["id"], "Waiting: no connection.")
 
 
 async def test_file_of_unknown_size_that_outgrows_the_disks_fails(tmp_path: Path) -> None:

@@ -73,6 +73,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold, hash_links
+from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from tests.support.models import copy_rules
 from tests.support.models.full_scan import DAY_MS, check, derived, fetched, servers
@@ -440,6 +441,10 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
             return None  # only the size is new
         case _:
             word = PAST[command.__struct_config__.tag]  # type: ignore[index]
+    if after and (failure := connection_failure(after)):
+        is_known_outage = word == "attempt_failed" and failure.since < failure.at
+        if is_known_outage or word in ("assigned", "released"):
+            return None
     return (f"task_{word}", (after.node or "" if after else "") if word in AT_A_NODE else "")
 
 

@@ -279,7 +279,7 @@ def after_failed_connection() -> ClusterState:
 def test_task_names_the_outage_of_the_only_node_that_could_take_it(other: NodeView) -> None:
     made, crew = after_failed_connection(), [view(ANN), other]
     assert settle(made, crew) == []
-    assert "cannot be reached" in to_text(explain(made, made.tasks["t1"], candidates(made, crew), 1))
+    assert "Waiting: no connection" in to_text(explain(made, made.tasks["t1"], candidates(made, crew), 1))
 
 
 @pytest.mark.parametrize(("first", "chosen"), [(ANN, "a"), (drained(ANN, 0), "b")])

@@ -248,12 +248,12 @@ def test_counted_attempts(row: Task, newest: Failure, counted: bool) -> None:
     assert counts_as_attempt(row, newest) is counted
 
 
-@pytest.mark.parametrize("kind", [THROTTLED, UNREACHABLE])
-def test_unreachable_server_fails_the_task_after_a_day(kind: FailureKind) -> None:
-    late = failure(kind, at=MAX_OUTAGE_MS + 1, since=2)
+@pytest.mark.parametrize(("kind", "days"), [(THROTTLED, 1), (UNREACHABLE, 3)])
+def test_server_problem_fails_the_task_after_days(kind: FailureKind, days: int) -> None:
+    late = failure(kind, at=days * MAX_OUTAGE_MS + 1, since=2)
     assert isinstance(next_attempt(task(), late, True, 0.5), RetryAt)
-    assert next_attempt(task(), failure(kind, at=MAX_OUTAGE_MS + 2, since=2), True, 0.5) == GiveUp(
-        message("failure.hours", hours=24, error="It broke.")
+    assert next_attempt(task(), failure(kind, at=days * MAX_OUTAGE_MS + 2, since=2), True, 0.5) == GiveUp(
+        message("failure.hours", hours=24 * days, error="It broke.")
     )
 
 

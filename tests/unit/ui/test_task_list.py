@@ -46,7 +46,7 @@ class TestRows:
 
     def test_every_status_has_an_icon_actions_and_a_tab(self) -> None:
         assert STATUS_ICONS.keys() == ALLOWED_ACTIONS.keys() == STATES
-        assert {state for states in LIST_TABS.values() for state in states} == STATES
+        assert {state for states in LIST_TABS.values() for state in states} == {*STATES, "attention"}
 
 
 class TestActions:

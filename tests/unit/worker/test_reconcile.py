@@ -327,3 +327,10 @@ def test_download_that_fails_between_two_polls_reports_its_start_first() -> None
     failed = Download(gid="t", status="error", completed=5, total=9)
     assert planned(QUEUED, failed, 2, BARE, None) == [ReportStarted(QUEUED, 9)]
     assert planned(RUNNING, failed, 2, BARE, None) == [ReportFailed(RUNNING, failed)]
+
+
+def test_task_with_unreachable_server_starts_only_when_data_arrives() -> None:
+    unreachable = Failure(attempt=1, node="a", at=0, kind=FailureKind.UNREACHABLE, code=19)
+    task = row(TaskState.QUEUED, 2, "a", unreachable)
+    assert planned(task, doing("active"), 2, BARE) == []
+    assert planned(task, Download(gid="t", status="active", speed=1), 2, BARE) == [ReportStarted(task, 0)]

@@ -16,7 +16,7 @@ from ariacluster_ui.actions.selected_tasks import ListActions
 from ariacluster_ui.components import FileList, TaskList
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS
+from ariacluster_ui.presenters.allowed_actions import ACTIONS, LIST_ACTIONS
 from ariacluster_ui.presenters.files import FILE_ACTIONS, file_query, file_row
 from ariacluster_ui.presenters.tasks import (
     DEFAULT_SORTS,
@@ -51,7 +51,7 @@ class ListKind(NamedTuple):
     row: Callable[[TaskResource], dict[str, Any]]
 
 
-DOWNLOADS = ListKind("nav.tasks", partial(TaskList, allowed=ALLOWED_ACTIONS), list_query, list_row)
+DOWNLOADS = ListKind("nav.tasks", partial(TaskList, allowed=LIST_ACTIONS), list_query, list_row)
 FILES = ListKind("nav.files", partial(FileList, allowed=FILE_ACTIONS), file_query, file_row)
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import BulkResult, GroupResource, TaskResource
@@ -68,6 +69,9 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
     "completed": ("share", "copy", "move", "verify", "edit_delivery", "remove", "delete"),
 }
 """By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
+
+LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove")}
+"""The actions for all downloads that a filter by status selects."""
 
 GROUP_ACTIONS = (
     *(
@@ -138,11 +142,7 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
 
     None if there can't be any. The filter always has states, because the API rejects an empty one.
     """
-    states = [
-        state
-        for state, allowed in ALLOWED_ACTIONS.items()
-        if action in allowed and (not view["states"] or state in view["states"])
-    ]
+    states = [state for state in view["states"] or ALLOWED_ACTIONS if action in LIST_ACTIONS[state]]
     if not states:
         return None
     return TaskFilter(

@@ -13,6 +13,12 @@ WAITING = ("pending", "queued")
 SELF_HEALING = ("waiting.", "cluster.more_throttled")
 """Problems with these codes end without the user: a server has asked for a pause. The downloads that wait say so."""
 
+ATTENTION_COUNT = "attention.count"
+"""The header shows this problem as a link to the list, instead of a banner with commands."""
+
+MISSING_TARGETS = {"attention.deliver_to": "deliver_to", "attention.delivery_rules": "delivery_rules"}
+"""The settings that these problems are about."""
+
 DISK_PROBLEMS = ("health.disk", "health.folder_full")
 
 
@@ -38,6 +44,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "up": status.upload_speed,
         "tasks_total": status.total_tasks,
         "tasks_by_status": counts,
+        "needs_attention": status.needs_attention,
         "tasks_waiting": sum(counts.get(state, 0) for state in WAITING),
         "slots_used": sum(min(node.used_slots, node.total_slots) for node in workers),
         "slots_total": sum(node.total_slots for node in workers),
@@ -54,13 +61,13 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
     Each has `tone` (error, warn, plain), `icon`, `to` (path of a page, or None) and `text`, a message of the node. `name` is
     the part of it that is printed in bold, and `command` the part that the user can copy.
-    `full_disk`: the id of the node, if it lacks space.
+    `full_disk`: the id of the node, if it lacks space. `setting`: the name of a setting that is wrong.
     """
     codes = chain(zip(status.problem_codes, status.problem_values, strict=False), repeat(("", Values())))
     found = [
         _reported(text, code, values, nodes)
         for text, (code, values) in zip(status.problems, codes, strict=False)
-        if not code.startswith(SELF_HEALING)
+        if not code.startswith(SELF_HEALING) and code != ATTENTION_COUNT
     ]
     if found and (status.cluster.works_alone or status.cluster.private):
         found[0] |= {"tone": "plain", "icon": "info", "to": None}
@@ -75,8 +82,10 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
         "text": message_or_text(code, values, text.replace("`", "")),
         "to": None,
     }
-    if command := re.search(r"`(ariacluster [\w .:-]+)`", text):
+    if command := re.search(r"`(ariacluster [\w .:=,'-]+)`", text):
         problem["command"] = command[1]
+    if setting := MISSING_TARGETS.get(code):
+        return problem | {"setting": setting}
     if code.startswith("cluster.offline"):
         problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes?show=offline"}
     matches = [node for node in nodes.values() if text.startswith(f"{node.name} ")]

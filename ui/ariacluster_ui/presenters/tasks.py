@@ -9,6 +9,7 @@ import msgspec
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
+from ariacluster.domain.task import ATTENTION
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.resources import (
     LiveResource,
@@ -48,6 +49,7 @@ TRANSFER_PROGRESS = ("copy.to", "copy.delivering")
 
 LIST_TABS: dict[str, tuple[str, ...]] = {
     "all": (),
+    ATTENTION: (ATTENTION,),
     "downloading": ("downloading",),
     "delivering": ("delivering",),
     "waiting": ("pending", "queued"),
@@ -111,6 +113,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "connections": task.connections,
         "priority": task.priority,
         "reason": reason,
+        "attention": task.attention is not None,
         "unsynced": task.unsynced,
         "copies": copy_rows(task),
         "actions": allowed_actions(task),
@@ -158,14 +161,14 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "group": _group_row(task),
         "failures": [
             {
-                "attempt": failure.attempt,
+                "attempt": None if failure.is_unreachable else failure.attempt,
                 "node": failure.node_name,
                 "at": round(failure.at.timestamp()),
                 "code": failure.aria2_code,
                 "text": message_or_text(failure.message_code, failure.message_values, failure.message),
                 "detail": failure.detail,
             }
-            for failure in reversed(task.failures)
+            for failure in reversed(task.shown_failures)
         ],
         "created": round(task.created_at.timestamp()),
         "updated": round(task.updated_at.timestamp()),

@@ -36,6 +36,7 @@ export default {
     },
     speed: () => state.summary.down,
     tone() {
+      if (state.summary.needs_attention || state.summary.problems?.some((problem) => problem.setting)) return "warn";
       if (state.summary.alone || state.summary.private) return "plain";
       return state.summary.leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
     },
@@ -95,6 +96,7 @@ export default {
         <span>{{ nodeTexts.join(' · ') }}</span>
         <template v-if="summary.leader"><span class="ac-sep ac-desktop-only">·</span><span class="ac-desktop-only ac-leader"><Icon name="crown"/>{{ t('header.leader', {name: summary.leader.name}) }}</span></template>
         <template v-if="speed >= 1 && showSpeed && !back"><span class="ac-sep">·</span><span class="ac-num" :title="t('kpi.down')">↓ {{ formatSpeed(speed) }}</span></template>
+        <a v-if="summary.needs_attention" class="ac-pill ac-tone-warn" :href="url('/tasks?show=attention')"><Icon name="triangle-alert"/>{{ t('header.attention', {n: summary.needs_attention}) }}</a>
         <a v-if="summary.slow_mode" class="ac-pill ac-tone-warn" :href="url('/settings?focus=slow_speed_limit')"><Icon name="gauge"/>{{ t('slow.limit', {speed: formatSpeed(summary.speed_limit)}) }}</a>
         <template v-if="summary.stale && !summary.alone"><span class="ac-sep">·</span><span>{{ t('header.stale') }}</span></template>
       </p>
@@ -109,6 +111,7 @@ export default {
       <Icon :name="p.icon"/>
       <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><Copyable v-if="p.command" :text="p.command"/>{{ p.end }}</p>
       <template v-if="p.full_disk"><a :href="largestFilesUrl(p.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
+      <a v-else-if="p.setting" :href="url('/settings?focus=' + p.setting)">{{ t('problem.setting') }}</a>
       <a v-else-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
       <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>

@@ -76,7 +76,7 @@ export const TaskRow = {
     showCopies() {
       return this.task.copies.some((copy, i) => i || copy.state !== "stored");
     },
-    hasError: ({ task }) => task.status === "failed" || isLost(task),
+    hasError: ({ task }) => task.attention || isLost(task),
     fileLink() {
       return downloadUrl(this.task);
     },

@@ -28,7 +28,8 @@ export const TaskToolbar = {
     ready: () => state.ready,
     search: () => queryParams().get("q") || "",
     counts() {
-      const { tasks_by_status: counts = {}, tasks_total: total = 0 } = state.summary;
+      const { tasks_by_status: byStatus, needs_attention: attention, tasks_total: total = 0 } = state.summary;
+      const counts = { ...byStatus, attention };
       const count = ([tab, statuses]) => [
         tab,
         tab === "all" ? total : statuses.reduce((sum, status) => sum + (counts[status] || 0), 0),

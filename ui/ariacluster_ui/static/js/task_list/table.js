@@ -339,13 +339,17 @@ export default {
       this.$emit("action", { action, ids: all ? [] : targets, all, request: this.requestNumber });
       if (ids === null && !asksFirst) this.clearSelection();
     },
+    retryAll() {
+      this.allMatching = true;
+      this.run("retry");
+    },
     expectResult(action, ids) {
       const { next_status: status, delayed } = this.actions[action];
       if (!delayed && !status) return;
       if (delayed) this.leaveRows(ids);
       const result = delayed
         ? { removed: true }
-        : { fields: { status, speed: 0, reason: "", actions: this.allowed[status] } };
+        : { fields: { status, speed: 0, reason: "", attention: false, actions: this.allowed[status] } };
       // A download that has its files may keep its status: a retry can be about one of its copies.
       const changes = (task) => task.actions.includes(action) && (delayed || !task.file_count);
       const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
@@ -433,6 +437,7 @@ export default {
 <div :class="['ac-tasks', finished && 'ac-hide-speed']" v-bind="appearance">
   <TaskToolbar :tabs="tabs" :show="show" :sort="sort" :node="node" :tag="tag" :known-tags="knownTags" @change="changeView" @sort="sortBy"/>
   <p v-if="tag" class="ac-active-filter"><span class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi><button type="button" class="ac-remove-tag" :aria-label="t('tasks.clear_tag')" @click="changeView({tag: null})"><Icon name="x"/></button></span></p>
+  <p v-if="show === 'attention' && rows.length" class="ac-attention"><span class="ac-muted">{{ t('tasks.attention.text') }}</span><button type="button" class="ac-button" @click="retryAll"><Icon name="rotate-ccw"/>{{ t('tasks.attention.retry') }}</button></p>
   <div class="ac-card ac-task-card"><div :class="['ac-task-table', selectedCount && 'ac-selecting']" role="table" :aria-label="t('nav.tasks')" :aria-busy="loading ? 'true' : 'false'" :aria-rowcount="total + 1" @pointermove="onPointerMove" @pointerup="onPointerMove" @pointercancel="onPointerMove" @click.capture="ignoreClickAfterLongPress">
     <div class="ac-tr ac-th" role="row">
       <span role="columnheader" class="ac-td-check"><input type="checkbox" :checked="allMatching || pageSelected" :indeterminate.prop="!allMatching && !pageSelected && selectedCount > 0" :disabled="!rows.length" :aria-label="t('tasks.select_page')" @change="togglePage"></span>
@@ -446,7 +451,7 @@ export default {
   </div>
   <div v-if="error" class="ac-empty" role="alert"><Icon name="circle-alert"/><b>{{ t('tasks.load_failed') }}</b><p>{{ error }}</p><div class="ac-empty-actions"><button type="button" class="ac-button" @click="requestView">{{ t('tasks.try_again') }}</button><button v-if="filtered" type="button" class="ac-button ac-subtle" @click="clearFilter">{{ t('filter.clear') }}</button></div></div>
   <div v-else-if="loaded && !rows.length && filtered" class="ac-empty"><Icon name="search"/><b>{{ search ? t('tasks.no_match_for', {q: search}) : t('tasks.no_match') }}</b><p>{{ t('tasks.no_match_text') }}</p><button type="button" class="ac-button" @click="clearFilter">{{ t('filter.clear') }}</button></div>
-  <div v-else-if="loaded && !rows.length && state.summary.tasks_total" class="ac-empty"><Icon :name="show === 'all' ? 'inbox' : icons[tabs[show][0]][0]"/><b>{{ t('tasks.none.' + show) }}</b><p>{{ t('tasks.none.' + show + '.text') }}</p></div>
+  <div v-else-if="loaded && !rows.length && state.summary.tasks_total" class="ac-empty"><Icon :name="icons[tabs[show][0]]?.[0] || 'inbox'"/><b>{{ t('tasks.none.' + show) }}</b><p>{{ t('tasks.none.' + show + '.text') }}</p></div>
   <div v-else-if="loaded && !rows.length" class="ac-empty"><Icon name="download"/><b>{{ t('fastest.empty') }}</b><p>{{ t('fastest.empty_text') }}</p><code class="ac-code">{{ t('fastest.command') }}</code></div>
   <div v-else-if="!loaded" class="ac-list-skeleton"><i v-for="n in 12" :key="n"></i></div>
   <nav v-if="rows.length" class="ac-pager" :aria-label="t('tasks.pages')"><span class="ac-muted ac-num">{{ t('tasks.range', {from: first + 1, to: first + rows.length, n: total}) }}</span>
