@@ -28,6 +28,7 @@ from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2_rpc import routes as aria2_rpc
 from ariacluster_node.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.aria2_rpc.notifications import Notifier
+from ariacluster_node.aria2_rpc.secret import Secret
 from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.aria2_rpc.tell_status import StatusReader
 from ariacluster_node.arrivals.service import Arrivals
@@ -65,6 +66,7 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
+from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.service import LockService
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
@@ -216,7 +218,8 @@ class Wiring:
         peers.add_routes(app, self.documents, self.transfer_server, self.task_files, self.relay_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
-        methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
+        secret = Secret(self.settings.rpc_secret, GuessLimit("rpc", self.adapters.data_folder, self.adapters.clock))
+        methods = Aria2Methods(self.services, lists, status_reader, secret)
         aria2_rpc.add_routes(app, methods, Notifier(self.replica))
         return app
 
@@ -424,7 +427,16 @@ class Wiring:
             peer_addresses=adapters.peer_addresses,
             owner_token=owner_token,
             authenticator=authenticator,
-            lock=LockService(replica, local_node, node_status, authenticator, self.credentials, peer_client, clock),
+            lock=LockService(
+                replica,
+                local_node,
+                node_status,
+                authenticator,
+                self.credentials,
+                peer_client,
+                clock,
+                GuessLimit("password", self.adapters.data_folder, clock),
+            ),
             task_actions=task_actions,
             node_actions=node_actions,
             cluster_status=self.cluster_status,

@@ -157,6 +157,7 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
         await check_capture(nas, (tmp_path / "packets").read_bytes(), token, command[-1].partition("/")[2])
         await pose_as_members(stranger, invited, [nas, sleeper])
         await try_to_join(lab, stranger, nas, early_code, command[-1])
+        assert (await invited.call("POST", routes.LOGIN, {"password": PASSWORD}, of=nas))[0] == 200
         guesses = [
             (await stranger.call("POST", routes.LOGIN, {"password": f"guess {n}"}, of=nas))[0] for n in range(20)
         ]

@@ -5,7 +5,6 @@ import base64
 import hashlib
 import re
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -129,11 +128,11 @@ class Call(NamedTuple):
 
 
 class Caller(NamedTuple):
-    """The sender of a request. `client`: see `quotas.client_of`. `received_at`: monotonic time in seconds. `may_change`:
+    """The sender of a request. `address`: its IP address. `received_at`: monotonic time in seconds. `may_change`:
     whether methods that change something are allowed. `identify` returns the sender by the request's headers. `act_as`: see
     `authorization.act_as`."""
 
-    client: str
+    address: str
     received_at: float
     may_change: bool
     identify: Callable[[], Principal]
@@ -141,16 +140,15 @@ class Caller(NamedTuple):
 
 
 class Aria2Methods:
-    """`secret`: sent by clients as `token:`; empty if there is none. A locked cluster also accepts its tokens there."""
+    """`secret`: sent by clients as `token:`. A locked cluster also accepts its tokens there."""
 
-    def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, *, secret: str = "") -> None:
+    def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, secret: Secret) -> None:
         self._services = services
         self._replica = services.replica
         self._lists = lists
         self._status_reader = status_reader
         self._global_options = GlobalOptions(services)
-        self._secret = Secret(secret)
-        self._has_secret = bool(secret)
+        self._secret = secret
         self.turn = asyncio.Lock()
         """Lets one long response continue per iteration of the event loop. Otherwise, other work would wait for all of them."""
         self._synced_at = float("-inf")
@@ -195,7 +193,7 @@ class Aria2Methods:
     @property
     def needs_secret(self) -> bool:
         """Whether each call needs a token or the secret."""
-        return self._has_secret or self._services.authenticator.lock is not None
+        return self._secret.is_set or self._services.authenticator.lock is not None
 
     def cost_of(self, name: str) -> int:
         """Return the number of calls that a method counts as in the budget of a request."""
@@ -207,7 +205,7 @@ class Aria2Methods:
         if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
             token, *parameters = parameters
         is_public = name.startswith("system.")
-        principal = Principal(None) if is_public else self._identify(token.removeprefix(TOKEN), caller)
+        principal = Principal(None) if is_public else await self._identify(token.removeprefix(TOKEN), caller)
         caller.act_as(principal)
         _IS_ADMIN.set(principal.scope == "admin")
         method = self.methods.get(name)
@@ -228,12 +226,12 @@ class Aria2Methods:
             raise RpcError(error.detail) from None
         return result
 
-    def _identify(self, token: str, caller: Caller) -> Principal:
+    async def _identify(self, token: str, caller: Caller) -> Principal:
         """Return the sender of one call. Raises `RpcError` for a stranger."""
         authenticator = self._services.authenticator
         principal = authenticator.identify(token) if token else caller.identify()
-        if self._has_secret and (authenticator.lock is None or principal.scope is None):
-            self._secret.check(token, caller.client, time.monotonic())
+        if self._secret.is_set and (authenticator.lock is None or principal.scope is None):
+            await self._secret.check(token, caller.address)
             return Principal("admin")
         if principal.scope is None:
             raise RpcError("Unauthorized")

@@ -13,7 +13,6 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.task import MAX_TEXT
-from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import act_as, end_with_lock, principal_of
@@ -126,7 +125,7 @@ def _follow_lock(request: web.Request) -> None:
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
     caller = Caller(
-        client_of(request.remote),
+        request.remote or "",
         time.monotonic(),
         may_change,
         partial(principal_of, request),

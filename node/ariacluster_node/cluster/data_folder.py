@@ -81,6 +81,11 @@ class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
     networks: list[str]
 
 
+class _SavedAddresses(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    addresses: dict[str, str]
+
+
 Saved = TypeVar("Saved", bound=msgspec.Struct)
 
 
@@ -141,6 +146,18 @@ class DataFolder:
     async def save_home_networks(self, names: list[str]) -> None:
         """Replace the home networks; on the disk when this returns."""
         await asyncio.to_thread(self._save, "home-networks.json", _SavedHomes(networks=names))
+
+    async def known_addresses(self, secret_name: str) -> dict[str, str]:
+        """Return the addresses that have logged in with that secret; see `GuessLimit`. A damaged file names none."""
+        try:
+            saved = await asyncio.to_thread(self._load, f"known-addresses-{secret_name}.json", _SavedAddresses)
+        except StartFailed:
+            return {}
+        return saved.addresses if saved else {}
+
+    async def save_known_addresses(self, secret_name: str, addresses: dict[str, str]) -> None:
+        """Replace these addresses; on the disk when this returns."""
+        await asyncio.to_thread(self._save, f"known-addresses-{secret_name}.json", _SavedAddresses(addresses=addresses))
 
     async def record_log(self, cluster_id: str) -> None:
         """Durably record that this node has a log. Call this before it can become a voter."""

@@ -32,7 +32,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster_settings import without_secrets
 from ariacluster_node.lock.authentication import Authenticator, digest_of
-from ariacluster_node.lock.password_guesses import PasswordGuesses
+from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.state.cluster_commands import review_hash, risky_downloads, unowned_settings
 from ariacluster_node.state.commands import SetLock
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -40,7 +40,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.access import Lock, Token
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
-from ariacluster_node.system.passwords import create_lock, hash_password
+from ariacluster_node.system.passwords import create_lock, hash_password, verify_password
 
 log = structlog.get_logger()
 
@@ -70,6 +70,7 @@ class LockService:
         credentials: CredentialStore,
         peer_client: PeerClient,
         clock: Clock,
+        guess_limit: GuessLimit,
     ) -> None:
         self._replica = replica
         self._local_node = local_node
@@ -78,7 +79,9 @@ class LockService:
         self._credentials = credentials
         self._peer_client = peer_client
         self._clock = clock
-        self._guesses = PasswordGuesses(clock)
+        self._guess_limit = guess_limit
+        self._hashing = asyncio.Lock()
+        """Passwords are checked one at a time, because each check takes much memory."""
         self._access_changed = WakeEvent()
         local_node.watch_access(self._access_changed)
         self._changing = asyncio.Lock()
@@ -221,7 +224,12 @@ class LockService:
     async def _verify(self, password: str, address: str, *, field: str) -> Lock:
         """Return the lock that the password opens. It may have been replaced meanwhile."""
         lock = _require_lock(self._authenticator.lock)
-        if not await self._guesses.verify(password, lock.password_hash, address):
+
+        async def is_right() -> bool:
+            async with self._hashing:
+                return await finish_in_thread(verify_password, password, lock.password_hash, in_slot=False)
+
+        if not await self._guess_limit.check(address, lock.password_hash, is_right):
             log.warning("wrong password", address=address)
             raise Unauthorized("auth.wrong_password", field=field)
         return lock

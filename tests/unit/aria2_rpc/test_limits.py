@@ -1,48 +1,45 @@
 """Limits of aria2's RPC: wrong secrets, and the budget of a request."""
 
 import socket
+from pathlib import Path
 
 import pytest
 
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
-from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import client_limits
 from ariacluster_node.aria2_rpc import bounded_response, secret
 from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.lock.guess_limit import FREE_GUESSES, GuessLimit
+from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.site import FakeSite, site_with_tasks
 from tests.unit.aria2_rpc.test_methods import served
 
 
-def accepts(known: secret.Secret, given: str, address: str, now: float = 0.0) -> bool:
+@pytest.fixture
+def known(tmp_path: Path) -> secret.Secret:
+    return secret.Secret("right", GuessLimit("rpc", DataFolder(tmp_path), FakeClock()))
+
+
+async def accepts(known: secret.Secret, given: str, address: str) -> bool:
     try:
-        known.check(given, client_of(address), now)
+        await known.check(given, address)
     except RpcError:
         return False
     return True
 
 
-def test_ipv6_network_is_refused_for_a_minute() -> None:
-    known = secret.Secret("right")
-    for number in range(secret.MAX_WRONG):
-        assert accepts(known, "right", "fd00::1"), "and it resets nothing"
-        assert not accepts(known, "wrong", f"fd00::{number + 2}")
-    assert not accepts(known, "right", "fd00::1", 59)
-    assert accepts(known, "right", "fd00:0:0:1::1", 59)
-    assert accepts(known, "right", "fd00::1", 60)
+@pytest.mark.parametrize("given", ["", "outdated"])
+async def test_client_that_polls_without_the_secret_keeps_nobody_out(known: secret.Secret, given: str) -> None:
+    assert not any([await accepts(known, given, "10.0.0.1") for _ in range(20)])
+    assert await accepts(known, "right", "10.0.0.1")
 
 
-def test_missing_secret_is_no_guess() -> None:
-    known = secret.Secret("right")
-    assert not any(accepts(known, "", "10.0.0.1") for _ in range(20))
-    assert accepts(known, "right", "10.0.0.1")
-
-
-def test_many_addresses_share_a_limit_that_spares_known_clients() -> None:
-    known = secret.Secret("right")
-    assert accepts(known, "right", "10.0.0.1")
-    assert not any(accepts(known, "wrong", f"10.0.1.{number}") for number in range(secret.MAX_ALL_WRONG))
-    assert not accepts(known, "right", "10.0.2.1")
-    assert accepts(known, "right", "10.0.0.1")
+async def test_many_addresses_share_a_limit_that_spares_known_clients(known: secret.Secret) -> None:
+    assert await accepts(known, "right", "10.0.0.1")
+    assert not any([await accepts(known, f"guess {number}", f"10.0.1.{number}") for number in range(FREE_GUESSES)])
+    assert not await accepts(known, "right", "10.0.2.1")
+    assert await accepts(known, "right", "10.0.0.1")
 
 
 def test_loopback_admits_only_itself_and_listed_networks() -> None:

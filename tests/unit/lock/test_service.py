@@ -18,7 +18,7 @@ from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unaut
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
 from ariacluster_node.lock import service
 from ariacluster_node.lock.authentication import SESSION_LIFETIME_S
-from ariacluster_node.lock.password_guesses import FREE_GUESSES
+from ariacluster_node.lock.guess_limit import FREE_GUESSES
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until
@@ -157,12 +157,25 @@ async def test_session_expires_and_cannot_be_extended(site: ServedSite, api: Ser
 
 async def test_only_the_web_app_names_its_visitor(client: NodeClient, owner: NodeClient) -> None:
     await lock(owner)
+    assert await owner.login(PASSWORD, visitor="10.0.0.9")
     for number in range(FREE_GUESSES):
         with pytest.raises(Unauthorized):
             await client.login("wrong", visitor=f"10.0.0.{number}")
     with pytest.raises(TooManyGuesses):
         await client.login(PASSWORD, visitor="10.0.0.9")
     assert await owner.login(PASSWORD, visitor="10.0.0.9")
+
+
+async def test_logins_and_password_changes_from_new_addresses_share_one_limit(
+    api: ServedApi, owner: NodeClient
+) -> None:
+    await lock(owner)
+    service = api.node.services.lock
+    guesses = [service.login("wrong", f"10.0.0.{number}") for number in range(50)]
+    changes = [service.change_password("the thief's password", "wrong", f"10.0.1.{number}") for number in range(50)]
+    errors = [type(error) for error in await asyncio.gather(*guesses, *changes, return_exceptions=True)]
+    assert (errors.count(Unauthorized), errors.count(TooManyGuesses)) == (FREE_GUESSES, 100 - FREE_GUESSES)
+    assert await owner.tokens() == [], "the command line of an owner needs no password"
 
 
 @pytest.mark.parametrize("change", ["lock", "revoke", "password"])
