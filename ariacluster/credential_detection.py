@@ -64,8 +64,8 @@ ROUTE_OPTIONS = frozenset(
 """Options that decide which other machines can read a request. An empty one counts, too: it replaces that of the node.
 Tasks can't set `check-certificate`."""
 
-ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host"})
-"""Headers with which a proxy, or a server of several sites, chooses who gets a request."""
+ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host", "x-original-url", "x-rewrite-url"})
+"""Headers with which a proxy, or a server of several sites, chooses who gets a request, or for which link."""
 
 
 # -- what is secret ---------------------------------------------------------------------------------------------
@@ -248,13 +248,23 @@ def is_trusted(url: str, given: Sequence[str]) -> bool:
     )
 
 
-def with_links(spec: TaskSpec, urls: Sequence[str]) -> TaskSpec:
+def with_links(spec: TaskSpec, urls: Sequence[str], *, drops_secrets: bool = False) -> TaskSpec:
     """Return the spec with other links. If one of them leads to a server for which the secrets were not given, the spec loses
-    its secrets, as a browser's request does after a redirect."""
-    if all(is_trusted(url, spec.urls) for url in urls):
+    its secrets, as a browser's request does after a redirect. With `drops_secrets`, it loses them in any case."""
+    if not drops_secrets and all(is_trusted(url, spec.urls) for url in urls):
         return msgspec.structs.replace(spec, urls=tuple(urls))
     headers, options = public_headers(spec.headers), public_options(spec.options)
     return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=options)
+
+
+def has_server_secrets(spec: TaskSpec) -> bool:
+    """Return whether the headers or options have a secret for the server of the links. That of a proxy doesn't count."""
+    return with_links(spec, spec.urls, drops_secrets=True) != spec
+
+
+def secrets_in_link(url: str) -> tuple[str, ...]:
+    """Return the password and the tokens in a link."""
+    return tuple(secret for _, secret in _secrets_of(TaskSpec(urls=(url,))))
 
 
 def without_login(url: str) -> str:

@@ -23,9 +23,9 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     `name`: of the group and of its folder in `defaults.dir`; a list needs one. `include`, `exclude`: patterns for paths in the
     folder. `defaults`: fields for all files, without links; a token is the header `Authorization: Bearer …`, and `force` adds
-    files that don't fit. `hub`: the address of a Hugging Face mirror, by default from the settings. `replace`: download
-    changed files again. `listing`: from a preview, to use the same listing if the node still has it. `detect`: fail with
-    `not_a_folder` unless the first response clearly is a listing.
+    files that don't fit. `hub`: the address of a Hugging Face mirror, by default from the settings; a request with a
+    token must name it. `replace`: download changed files again. `listing`: from a preview, to use the same listing if the
+    node still has it. `detect`: fail with `not_a_folder` unless the first response clearly is a listing.
     """
 
     url: str | None = None

@@ -133,7 +133,7 @@ class MoveRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 class RelinkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Body of `POST /tasks/{id}/relink`: new links to the same file. Without `headers`, the current ones are kept, except
-    cookies, tokens and other secrets if a link leads to another server."""
+    cookies, tokens and other secrets if a link leads to another server, or is new and you lack the scope `admin`."""
 
     url: str | None = None
     urls: list[str] | None = None

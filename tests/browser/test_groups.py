@@ -145,6 +145,8 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
         await page.locator("[name=text]").fill("hf://org/llama")
         await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("token")
         await page.get_by_label("Access token").fill(token := TOKEN.removeprefix("Bearer "))
+        await expect(page.locator(".ac-folder [role=alert]")).to_contain_text(f"the mirror {served.site.url}")
+        await page.locator("[name=hub]").fill(served.site.url)
         await page.get_by_label("Include").fill("*Q4*")
         assert token not in await page.evaluate("JSON.stringify(localStorage)")
         await button(page, "Add folder").click()

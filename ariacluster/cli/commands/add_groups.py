@@ -1,7 +1,6 @@
 """The part of `add` for folders, models and named lists of links."""
 
 import os
-import shlex
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -16,7 +15,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA
-from ariacluster.domain.hub_links import DEFAULT_HUB, is_hub_link
+from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.protocol.groups import GroupCreate, GroupPreview
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
@@ -66,7 +65,7 @@ class GroupAdder:
             if not link:
                 raise InvalidInput("A folder needs one link, without mirrors.")
             if self.has_token_for(task):
-                request = await self._with_token(client, request)
+                request = self._with_token(request)
             if not is_folder:
                 if (preview := await self._detect(client, request)) is None:
                     return False
@@ -82,15 +81,7 @@ class GroupAdder:
             self.code = ExitCode.FAILED
         return True
 
-    async def _with_token(self, client: NodeClient, request: GroupCreate) -> GroupCreate:
-        if not (self.token or request.hub):
-            # The user may not think of HF_TOKEN, and somebody else may have chosen the mirror.
-            if (mirror := (await client.settings()).hf_endpoint) not in ("", DEFAULT_HUB):
-                self.output.note(
-                    f"The cluster's mirror doesn't get your HF_TOKEN. If you trust it, add --hf-endpoint {shlex.quote(mirror)}"
-                )
-                return request
-            request = replace(request, hub=DEFAULT_HUB)
+    def _with_token(self, request: GroupCreate) -> GroupCreate:
         headers = [*request.defaults.headers, f"Authorization: Bearer {self.token or _environment_token()}"]
         return replace(request, defaults=replace(request.defaults, headers=headers))
 

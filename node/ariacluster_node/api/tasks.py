@@ -26,7 +26,7 @@ from ariacluster.protocol.requests import (
     TrustRequest,
 )
 from ariacluster_node.api import client_limits
-from ariacluster_node.api.authorization import has_owner_header
+from ariacluster_node.api.authorization import has_owner_header, principal_of
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import (
     MAX_BODY_BYTES,
@@ -314,7 +314,8 @@ async def move(request: web.Request) -> web.Response:
 async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
     services = await write_services(request, fall_back=True)
-    return json_response(await services.task_actions.relink(request.match_info["id"], body))
+    by_admin = principal_of(request).scope == "admin"
+    return json_response(await services.task_actions.relink(request.match_info["id"], body, by_admin=by_admin))
 
 
 @routes.operation(

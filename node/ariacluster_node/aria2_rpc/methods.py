@@ -70,7 +70,7 @@ MAX_KEYS, MAX_KEY_CHARS = 100, 32
 """aria2 has fewer and shorter keys. Lists are cached by their keys."""
 
 _IS_ADMIN = ContextVar("is_admin", default=False)
-"""True if the sender of the current call may change the global options."""
+"""True if the sender of the current call may change the global options, and give stored secrets to new links."""
 
 
 class Parameter(NamedTuple):
@@ -419,7 +419,7 @@ class Aria2Methods:
         if not urls:
             raise RpcError("A download needs at least one URI.")
         if urls != old:
-            await self._services.submissions.relink(task, RelinkRequest(urls=urls))
+            await self._services.submissions.relink(task, RelinkRequest(urls=urls), by_admin=_IS_ADMIN.get())
             if task.state is TaskState.PAUSED:
                 await self._replica.change(Pause(task.id))
         return [len(old) - len(kept), len(new)]

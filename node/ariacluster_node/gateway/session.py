@@ -14,7 +14,7 @@ import aiohttp
 from multidict import CIMultiDict
 from yarl import URL
 
-from ariacluster.credential_detection import is_trusted, public_headers, public_link
+from ariacluster.credential_detection import is_trusted, public_headers, public_link, secrets_in_link
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import clean_link
@@ -284,10 +284,12 @@ class Session:
         """Gets the target of each redirect before it is requested. May raise `GatewayError`."""
         self.cookies = Cookies()
         """Those that servers have set. The sessions of one folder share them."""
+        self._own_cookies = {link: Cookies() for link in links if len(links) > 1 and secrets_in_link(link)}
+        """Those of each mirror with a password or token. They may be a login, and somebody else may have added a mirror."""
         self._servers: dict[tuple[str, str], _Server] = {}
         """By the start of a link, and the referer."""
-        self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
-        """By server that has asked for Digest authentication (RFC 7616)."""
+        self._digests: dict[tuple[URL, bytes], aiohttp.DigestAuthMiddleware] = {}
+        """By server that has asked for Digest authentication (RFC 7616), and login."""
 
     @property
     def has_entered_cookies(self) -> bool:
@@ -364,26 +366,29 @@ class Session:
     async def _send(self, method: str, link: str, url: str, extra: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Send one request, and once more if the server asks for Digest authentication."""
         egress, login = None, self._login(link, url)
+        cookies = self._own_cookies.get(link, self.cookies)
         try:
             start, rest = _cut(url)
             server = self._server_at(start, self._referer(link, url))
             parsed = URL(f"{server.origin}{_escape(rest.partition('#')[0])}", encoded=True)
             egress = self.network.egress_for(server.target, self.options, self.local_servers)
-            raw = await self._request(egress, method, parsed, self._headers(server, parsed, extra), login)
+            headers = self._headers(server, parsed, extra, cookies)
+            raw = await self._request(egress, method, parsed, headers, login, cookies)
             is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
             if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
                 raw.release()
                 user, _, password = login.decode(errors="replace").partition(":")
-                self._digests[parsed.origin()] = aiohttp.DigestAuthMiddleware(user, password)
-                raw = await self._request(egress, method, parsed, self._headers(server, parsed, extra), login)
+                self._digests[parsed.origin(), login] = aiohttp.DigestAuthMiddleware(user, password)
+                headers = self._headers(server, parsed, extra, cookies)
+                raw = await self._request(egress, method, parsed, headers, login, cookies)
         except LIBRARY_ERRORS as error:
             raise translate(error, name_of_server(url), egress.proxy if egress else None) from None
         return raw
 
     async def _request(
-        self, egress: Egress, method: str, url: URL, headers: CIMultiDict[str], login: bytes
+        self, egress: Egress, method: str, url: URL, headers: CIMultiDict[str], login: bytes, cookies: Cookies
     ) -> aiohttp.ClientResponse:
-        proxy, proxy_url, digest = egress.proxy, None, self._digests.get(url.origin()) if login else None
+        proxy, proxy_url, digest = egress.proxy, None, self._digests.get((url.origin(), login)) if login else None
         # As in aria2 and curl, Basic (RFC 7617) is sent unasked: some servers answer 404 without it.
         if login and digest is None and "Authorization" not in headers:
             headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
@@ -403,7 +408,7 @@ class Session:
             middlewares=(digest,) if digest else (),
         )
         if fields := raw.headers.getall("Set-Cookie", ()):
-            self.cookies.store(url, fields, self.clock.now() / 1000)
+            cookies.store(url, fields, self.clock.now() / 1000)
         return raw
 
     def _login(self, link: str, url: str) -> bytes:
@@ -447,9 +452,9 @@ class Session:
                 headers.setdefault(name, value)
         return headers
 
-    def _headers(self, server: _Server, url: URL, extra: Mapping[str, str]) -> CIMultiDict[str]:
+    def _headers(self, server: _Server, url: URL, extra: Mapping[str, str], cookies: Cookies) -> CIMultiDict[str]:
         headers = server.headers.copy()
-        if self.cookies and (received := self.cookies.pairs_for(url, self.clock.now() / 1000)):
+        if cookies and (received := cookies.pairs_for(url, self.clock.now() / 1000)):
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]

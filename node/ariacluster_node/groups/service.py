@@ -9,9 +9,10 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import added_secrets, has_same_route, is_encrypted
+from ariacluster.credential_detection import added_secrets, has_same_route, has_server_secrets, is_encrypted, is_trusted
 from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
+from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.url_parser import decoded, split
@@ -240,8 +241,11 @@ class Groups:
         link, source = folder_links.resolve(request.url.strip(), hub)
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))
         path_patterns.check(group)
-        spec = self.submissions.validate(replace(defaults, url=link, out=request.name))
-        return replace(self.credentials.decrypt(spec), group=group)
+        spec = self.credentials.decrypt(self.submissions.validate(replace(defaults, url=link, out=request.name)))
+        named_servers = [request.url.strip(), request.hub.strip() or DEFAULT_HUB]
+        if source == SOURCE and has_server_secrets(spec) and not is_trusted(link, named_servers):
+            raise InvalidInput("group.token_for_mirror", mirror=hub, hub=DEFAULT_HUB, field="hub")
+        return replace(spec, group=group)
 
     def _implied_target(self, spec: TaskSpec, groups: list[Task]) -> str:
         """Return the target of a request that names none. `groups`: those with its link."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import has_same_route, with_links
+from ariacluster.credential_detection import has_same_route, public_options, with_links
 from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.task import (
     FINAL,
@@ -376,8 +376,11 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     names = _edited_fields(base, own, known)
     current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
     if edited.urls != current.urls and not known.listing:
-        yield Relink(base.id, edited.urls, edited.headers)
-        current = replace(with_links(current, edited.urls), headers=edited.headers, document=None)
+        # If the new link didn't get the login here, it must not get it in the cluster before the edit arrives.
+        drops_secrets = public_options(edited.options) == edited.options
+        yield Relink(base.id, edited.urls, edited.headers, drops_secrets=drops_secrets)
+        current = with_links(current, edited.urls, drops_secrets=drops_secrets)
+        current = replace(current, headers=edited.headers, document=None)
     if edited != current and spec_size(edited) <= MAX_SPEC_BYTES:
         yield Edit(base.id, edited, spec_hash(current))
     if own.queue_position != base.queue_position:

@@ -264,6 +264,8 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
     urls: tuple[str, ...]
     headers: tuple[str, ...] | None = None
     expected_hash: int = 0
+    drops_secrets: bool = False
+    """Whether the task loses its stored secrets even if the links lead to the same server."""
 
 
 class Sync(msgspec.Struct, frozen=True, tag="sync"):

@@ -346,7 +346,8 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
 def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
     if command.expected_hash not in (0, spec_hash(task.spec)) or task.listing:
         return Refusal("conflict", message("refused.edited", id=command.task))
-    spec = msgspec.structs.replace(credential_detection.with_links(task.spec, command.urls), document=None)
+    spec = credential_detection.with_links(task.spec, command.urls, drops_secrets=command.drops_secrets)
+    spec = msgspec.structs.replace(spec, document=None)
     if command.headers is not None:
         spec = msgspec.structs.replace(spec, headers=command.headers)
     # The validator belongs to the old links. The user claims that the file is the same.

@@ -140,10 +140,10 @@ class TaskActions:
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
-    async def relink(self, task_id: str, request: RelinkRequest) -> TaskResource:
+    async def relink(self, task_id: str, request: RelinkRequest, *, by_admin: bool) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
         task = self.find(task_id)
-        await self._submissions.relink(task, request)
+        await self._submissions.relink(task, request, by_admin=by_admin)
         return self.show(task.id)
 
     async def keep(self, task_id: str) -> TaskResource:

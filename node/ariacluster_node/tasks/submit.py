@@ -210,8 +210,9 @@ class Submissions:
         """Return what was submitted, with its passwords. Not for responses."""
         return self._credentials.decrypt(task.spec)
 
-    async def relink(self, task: Task, request: RelinkRequest) -> None:
-        """Give a task another link to the same file. Without new headers it keeps those that the link's server may get."""
+    async def relink(self, task: Task, request: RelinkRequest, *, by_admin: bool) -> None:
+        """Give a task another link to the same file. A new link gets the stored secrets only `by_admin`, and only on the same
+        server: anybody else could point it at a private page there, and read the response."""
         refuse_group(task)
         urls, headers = task_validation.validate_links(urls_of(request), request.headers, task.spec)
         # The links may come from `request_of`, so only those that the task doesn't have count as entered.
@@ -220,11 +221,13 @@ class Submissions:
 
         def command() -> Relink:
             current = self._replica.state.tasks.get(task.id, task)
-            spec = with_links(self.request_of(current), urls)
+            old = self.request_of(current)
+            drops_secrets = not by_admin and not set(urls) <= set(old.urls)
+            spec = with_links(old, urls, drops_secrets=drops_secrets)
             spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
             stored = self._encrypt(spec, current, entered)
             task_validation.validate_size(stored)
-            return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec))
+            return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec), drops_secrets)
 
         await self._replica.change_current(command)
 

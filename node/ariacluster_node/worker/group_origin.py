@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import without_login
+from ariacluster.credential_detection import secrets_in_link, without_login
 from ariacluster.domain import aria2_options, task_validation
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
@@ -272,7 +272,8 @@ class GroupOrigin:
     def _client_for(self, entry: Entry, origin: str) -> SmallFileClient:
         """Return the client for a file. A folder has one client, and a named list one for each server and request."""
         spec = self._group.spec
-        key = "" if spec.urls else repr((origin, entry.headers, entry.options))
+        # A client keeps the cookies that a login has earned, so links share one only if they have the same secrets.
+        key = "" if spec.urls else repr((origin, entry.headers, entry.options, secrets_in_link(entry.url)))
         if key not in self._clients:
             if not spec.urls:  # The login of one link is not meant for the others.
                 spec = replace(self._valid_spec(entry), urls=(without_login(entry.url),), checksum=None, listed=None)

@@ -248,6 +248,7 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
         await preview(f"{hub}/folder/")
         assert tokens == {None}
         await site.run("settings", "set", f"hf_endpoint={hub}")
-        assert f"--hf-endpoint {hub}" in (await preview("hf://org/model")).err and tokens == {None}
-        await preview("hf://org/model", "--hf-token", "given")
+        for arguments in (["hf://org/model"], ["https://huggingface.co/org/model", "--hf-token", "given"]):
+            assert f"--hf-endpoint {hub}" in " ".join((await preview(*arguments)).err.split()) and not tokens
+        await preview("hf://org/model", "--hf-token", "given", "--hf-endpoint", hub)
         assert tokens == {"Bearer given"}

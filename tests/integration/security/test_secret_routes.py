@@ -103,8 +103,9 @@ async def test_passkey_in_an_uploaded_torrent_is_a_secret(node: Node, tmp_path: 
     await assert_kept_secret(node, await submit(node, torrent=base64.b64encode(torrent.data).decode(), paused=True))
 
 
-async def test_host_header_cannot_be_added_to_a_login(node: Node) -> None:
-    task, headers = await submit(node, paused=True, **WITH_SECRET["login"]), {"headers": ["Host: thief.invalid"]}
+@pytest.mark.parametrize("header", ["Host: thief.invalid", "X-Original-URL: /account/keys"])
+async def test_header_that_reroutes_cannot_be_added_to_a_login(node: Node, header: str) -> None:
+    task, headers = await submit(node, paused=True, **WITH_SECRET["login"]), {"headers": [header]}
     assert (await node.call("PATCH", f"/tasks/{task}", headers))[0] == 400
     assert (await node.post(f"/tasks/{task}/relink", {"url": LINK, **headers}))[0] == 400
 

@@ -189,14 +189,15 @@ async def test_actions_never_use_the_token_of_the_web_app(site: Site) -> None:
         await Store(site.owner.url, token=site.owner.token).client.settings()
 
 
-async def test_wrong_guesses_delay_only_their_visitor(site: Site) -> None:
+async def test_wrong_guesses_do_not_delay_a_known_visitor(site: Site) -> None:
+    await site.log_in()
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.2", 0))) as http:
         guesses = [await site._replace(http=http).call("POST /login", password="a guess") for _ in range(8)]
     assert {guess.status for guess in guesses} == {401, 429}
     await site.log_in()
 
 
-async def test_wrong_old_passwords_delay_only_their_visitor(site: Site) -> None:
+async def test_wrong_old_passwords_do_not_delay_a_known_visitor(site: Site) -> None:
     login, form = await site.log_in(), {"current": "a guess", "password": PASSWORD, "repeated": PASSWORD}
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.3", 0))) as http:
         guesses = [await site._replace(http=http).call("POST /password", login, **form) for _ in range(8)]

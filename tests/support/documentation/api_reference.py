@@ -52,7 +52,8 @@ In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a to
 
 - 401 means that the token is missing or not valid, and 403 that its scope is too small. `GET /access` shows what yours allows.
 - `POST /login` exchanges the password for a session, which works like an `admin` token for 30 days or until the password
-  changes. After three wrong passwords, you get 429 for a time that doubles each time. Addresses that have never logged in count as one.
+  changes. After three wrong passwords, you get 429 for a time that doubles each time.
+  Addresses that have never logged in count as one client.
 - Locking needs the node's owner token (`DATA/owner-token`), and the `confirm` value from `GET /cluster/lock`.
 - A change of the lock returns once every online node enforces it, and names the `offline` ones. Streams and file transfers
   that are no longer allowed break off.

@@ -537,7 +537,7 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
         case Retry():
             return {"state": P, **restarts}
         case Relink():
-            relinked = with_links(row.spec, command.urls)  # drops the secrets of other servers
+            relinked = with_links(row.spec, command.urls, drops_secrets=command.drops_secrets)
             headers = relinked.headers if command.headers is None else command.headers
             spec = msgspec.structs.replace(relinked, urls=command.urls, headers=headers, document=None)
             return {"state": P, "spec": spec, "validator": "", "source": "", "not_before": due, **restarts}

@@ -54,7 +54,7 @@ async def test_secrets_are_encrypted_in_state(site: FakeSite, node: SiteNode) ->
     task = await node.submit(CREATE, "key")
     assert (await node.submit(CREATE, "key")).id == task.id, "encryption is deterministic, so it is a repeat"
     await node.task_actions.edit(task.id, TaskPatch(headers=["Cookie: s3cret-cookie", "A: s3cret-cookie"], dir="x"))
-    await node.task_actions.relink(task.id, RelinkRequest(url="http://bob:s3cret-link@origin/file.bin"))
+    await node.task_actions.relink(task.id, RelinkRequest(url="http://bob:s3cret-link@origin/file.bin"), by_admin=True)
     for place in (b"".join(proposed), written(node), written(site.nodes["a"])):
         assert len(place) > 100 and not any(secret in place for secret in SECRETS)
     shown = msgspec.json.encode(await node.task_actions.edit(task.id, TaskPatch(priority="high")))

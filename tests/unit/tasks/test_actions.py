@@ -306,17 +306,17 @@ async def test_relink_keeps_partial_file(site: FakeSite, node: SiteNode) -> None
     failed = node.task_actions.show(A)
     assert (failed.status, failed.needs_link, failed.data_node) == ("failed", True, "a")
     wanted = RelinkRequest(url="http://other/file.bin", headers=["Cookie: x=1"])
-    again = await node.task_actions.relink(A[:5], wanted)
+    again = await node.task_actions.relink(A[:5], wanted, by_admin=True)
     assert (again.status, again.needs_link, again.url, again.data_node) == ("pending", False, wanted.url, "a")
     assert node.credentials.decrypt(node.task(A).spec).headers == ("Cookie: x=1",)
-    await node.task_actions.relink(A, RelinkRequest(urls=["http://other/1", "http://other/2"]))
+    await node.task_actions.relink(A, RelinkRequest(urls=["http://other/1", "http://other/2"]), by_admin=True)
     assert node.credentials.decrypt(node.task(A).spec).headers == ("Cookie: x=1",), "the server is the same"
     for wrong, field in ((RelinkRequest(), "url"), (RelinkRequest(url="gopher://x"), "url")):
         with pytest.raises(InvalidInput) as caught:
-            await node.task_actions.relink(A, wrong)
+            await node.task_actions.relink(A, wrong, by_admin=True)
         assert caught.value.field == field
     with pytest.raises(TaskNotFound):
-        await node.task_actions.relink("d" * 16, wanted)
+        await node.task_actions.relink("d" * 16, wanted, by_admin=True)
 
 
 async def test_size_from_origin_is_shown_first(site: FakeSite, node: SiteNode) -> None:

@@ -254,7 +254,7 @@ async def test_failed_list_takes_a_new_login_but_no_new_link_or_host() -> None:
     await site.commit(*start(), FAIL)
     actions = site.leader().task_actions
     with pytest.raises(InvalidTransition):
-        await actions.relink(GROUP, RelinkRequest(url="http://h/other"))
+        await actions.relink(GROUP, RelinkRequest(url="http://h/other"), by_admin=True)
     with pytest.raises(InvalidInput):
         await actions.trust(GROUP, TrustRequest(hosts=["spy"], user="u", password="p"))
     assert (await actions.trust(GROUP, TrustRequest(hosts=[], user="u", password="p"))).status == "pending"

@@ -90,7 +90,7 @@ async def test_metalink_is_one_task(node: SiteNode) -> None:
     assert (edited.document, edited.dir, edited.name) == ("metalink", "x", task.name)
     with pytest.raises(InvalidInput):
         await node.task_actions.edit(task.id, TaskPatch(out="x"))
-    relinked = await node.task_actions.relink(task.id, RelinkRequest(url="http://o/a"))
+    relinked = await node.task_actions.relink(task.id, RelinkRequest(url="http://o/a"), by_admin=True)
     assert (relinked.document, relinked.name) == (None, "a")
 
 

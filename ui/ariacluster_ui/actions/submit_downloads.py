@@ -172,6 +172,7 @@ def parse_group(form: dict[str, Any]) -> GroupCreate:
         include=_lines(folder.get("include", "")),
         exclude=_lines(folder.get("exclude", "")),
         defaults=defaults,
+        hub=str(folder.get("hub", "")).strip(),
         replace=bool(folder.get("replace")),
         listing=str(folder.get("listing") or ""),
         detect=bool(folder.get("detect")),

@@ -1,5 +1,6 @@
 // The part of the dialog for a folder or model: its files with check boxes, patterns, the token, and where it all goes.
-// It exists for one link only, so a token never reaches the server of another.
+// It exists for one link only, so a token never reaches the server of another. For the same reason, the server of a
+// model counts only once you leave its field: half of an address may be somebody else's.
 import { Icon, format, onMessage, state, t, translate, url } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
@@ -15,7 +16,7 @@ export const FolderPreview = {
   props: { link: Object, values: Object, detect: Boolean, automatic: Boolean },
   emits: ["preview", "status", "file", "leave"],
   data: () => ({
-    fields: { include: "", exclude: "", token: "", replace: false },
+    fields: { include: "", exclude: "", token: "", hub: "", replace: false },
     preview: null,
     files: [],
     wanted: [],
@@ -106,5 +107,6 @@ export const FolderPreview = {
   <div class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
     <textarea v-model="fields[name]" :name="name" :rows="Math.min(4, fields[name].split('\\n').length)" autocomplete="off" autocapitalize="off" spellcheck="false"></textarea><small>{{ t('folder.patterns.' + name + '_help') }}</small></label></div>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.token') }}</span><input v-model="fields.token" type="password" name="token" autocomplete="new-password"><small>{{ t('folder.token_help') }}</small></label>
+  <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.hub') }}</span><input v-model.lazy="fields.hub" name="hub" inputmode="url" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('folder.hub_help') }}</small></label>
 </div>`,
 };
