@@ -99,6 +99,13 @@ def test_secrets_stay_with_the_links_and_the_proxy_of_their_side() -> None:
     assert task.spec == TaskSpec(urls=mirror, headers=token, out="renamed")
 
 
+def test_login_that_a_new_link_has_lost_here_does_not_come_back_in_the_cluster() -> None:
+    link = (f"{SPEC.urls[0]}/other",)
+    login = edit(options={"http-user": "ada", "http-passwd": "secret"})
+    task, _ = combined(common=[login], here=[c.Relink(T, link, drops_secrets=True)], there=[edit(out="renamed")])
+    assert task.spec == TaskSpec(urls=link, out="renamed")
+
+
 def test_link_of_another_node_is_no_duplicate() -> None:
     _, table = apart(*TAKEN_OVER)
     first, second = (proposal(c.Submit(letter * 16, SPEC, reject_duplicate=True)) for letter in "bc")
