@@ -200,6 +200,8 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
 
 def mode_lines(status: StatusResource, width: int) -> list[Text]:
     """Return who can use the cluster."""
+    if not status.cluster.id:  # it depends on the cluster that this node joins
+        return []
     is_open = status.cluster.mode == "open"
     text = (
         "open: anyone on this network can use and join this cluster"

@@ -7,6 +7,7 @@ import hashlib
 import re
 import secrets
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aiohttp import web
@@ -100,6 +101,8 @@ class Home:
         self._certificate = lab.folder / "ca.pem"
 
     async def set_up(self) -> None:
+        # Each open terminal occupies a thread, and a machine with two cores has only six by default.
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(32))
         server = await self.lab.add("server")
         self.nas, self.workstation, self.pi = [await self.lab.add(name) for name in ("nas", "workstation", "pi")]
         names = "".join(f"{host.address} {host.name}\n" for host in self.lab.hosts)

@@ -64,6 +64,7 @@ class Bootstrap:
         self.waiting_for = ""
         """A message about what keeps this node from joining a cluster; empty if nothing does."""
         self._logged: dict[str, str] = {}
+        self._waiting_cause = ""
         self._warned: set[str] = set()
         self._waiting_since: float | None = None
         self._leaderless_since: float | None = None
@@ -117,7 +118,7 @@ class Bootstrap:
             return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
-            self._report_wait(api_address, self._describe_refusal(api_address, error))
+            self._report_wait(error.message, self._describe_refusal(api_address, error))
             if isinstance(error, Forbidden):
                 self._discovered.note_refusal(api_address)
             if isinstance(error, NoLeader) and self._leaderless_since is None:
@@ -198,7 +199,7 @@ class Bootstrap:
             was_refused = any(info.cluster_name == name and info not in nodes for info in self._discovered.nodes())
             match cluster_choice.decide(self._local_node.member.id, name, nodes):
                 case cluster_choice.CreateCluster() if was_refused and not self._settings.password:
-                    self._report_wait("refused", self.waiting_for)
+                    self._report_wait(self._waiting_cause, self.waiting_for)
                 case cluster_choice.CreateCluster() if self._settings.only_joins:
                     self._report_wait("secret", "join.waiting_for_locked")
                 case cluster_choice.CreateCluster():
@@ -258,14 +259,16 @@ class Bootstrap:
             reason = message("join.needs_invitation", staying=node, moving=self._local_node.member.name)
         return message("join.waiting", node=node, reason=reason)
 
-    def _report_wait(self, target: str, reason: str) -> None:
+    def _report_wait(self, cause: str, reason: str) -> None:
+        """Set `waiting_for` to `reason`. Warn only once for each `cause`, however many nodes give it."""
         if self._local_node.membership is not None:
             return
-        self.waiting_for, now = reason, self._clock.monotonic()
+        now = self._clock.monotonic()
+        self._waiting_cause, self.waiting_for = cause, reason
         if self._waiting_since is None:
             self._waiting_since = now
-        if now - self._waiting_since >= PATIENCE_S and target not in self._warned:
-            self._warned.add(target)
+        if now - self._waiting_since >= PATIENCE_S and cause not in self._warned:
+            self._warned.add(cause)
             log.warning("not in a cluster yet", reason=to_text(reason))
 
     def _log_once(self, target: str, reason: str) -> None:

@@ -3,6 +3,7 @@
 Nodes announce themselves over mDNS, this module decides, and Raft records the result.
 """
 
+import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -10,6 +11,8 @@ from ariacluster.credential_detection import secret_fields
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL
+from ariacluster.messages import message
+from ariacluster.protocol.routes import DEFAULT_PORT
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.system.node_info import NodeInfo
 
@@ -69,6 +72,29 @@ def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     if own.locked != other.locked:
         return other.locked
     return _rank(other) < _rank(own)
+
+
+def unite_by_themselves(own: NodeInfo, other: NodeInfo) -> bool:
+    """Return whether one of the two clusters is going to join the other without a user."""
+    return (own.single_node or other.single_node) and not (own.locked or other.locked)
+
+
+def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
+    """Return the node that describes its cluster best. Reports that others pass on about it lack the cluster's size."""
+    return max(nodes, key=lambda node: node.members)
+
+
+def join_advice(own: NodeInfo, other: NodeInfo) -> str:
+    """Return a message that says how two clusters become one: which command to run, and on which machine."""
+    moving, staying = (own, other) if moves_into(own, other) else (other, own)
+    if staying.locked:
+        return message("join.advice_invite", staying=staying.node_name, moving=moving.node_name)
+    return message("join.advice", command=join_command(staying), node=moving.node_name)
+
+
+def join_command(node: NodeInfo) -> str:
+    """Return the command with which another machine joins the open cluster of this node."""
+    return shlex.join(["ariacluster", "join", node.api_address.removesuffix(f":{DEFAULT_PORT}")])
 
 
 def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import shlex
 import socket
 from contextlib import suppress
 from typing import Literal
@@ -20,7 +19,6 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message, split, to_text
 from ariacluster.node_settings import parse_join_target
 from ariacluster.protocol.joining import JoinResource
-from ariacluster.protocol.routes import DEFAULT_PORT
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import LISTEN_S, POLL_INTERVAL_S, Bootstrap
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -35,18 +33,6 @@ SEARCH_S = 2 * LISTEN_S
 
 SETTLE_S = 8.0
 """Seconds to wait until a node that has just started has a leader, or has given up on one."""
-
-
-def join_advice(own: NodeInfo, other: NodeInfo) -> str:
-    """Return a message that says how two clusters become one: which command to run, and on which machine."""
-    moving, staying = (own, other) if cluster_choice.moves_into(own, other) else (other, own)
-    if staying.locked:
-        return message("join.advice_invite", staying=staying.node_name, moving=moving.node_name)
-    return message("join.advice", command=_join_command(staying), node=moving.node_name)
-
-
-def _join_command(node: NodeInfo) -> str:
-    return shlex.join(["ariacluster", "join", node.api_address.removesuffix(f":{DEFAULT_PORT}")])
 
 
 class ManualJoin:
@@ -151,7 +137,7 @@ class ManualJoin:
         by_cluster = {node.cluster_id: node for node in answers if node.cluster_id}
         member = by_cluster.pop(own.cluster_id, None)
         if len(by_cluster) > 1:
-            choices = [f"`{_join_command(node)}` ({node.node_name})" for node in by_cluster.values()]
+            choices = [f"`{cluster_choice.join_command(node)}` ({node.node_name})" for node in by_cluster.values()]
             raise Conflict("join.several", n=len(choices), choices=choices, field="target")
         if found := next(iter(by_cluster.values()), member):
             return found
@@ -174,7 +160,7 @@ class ManualJoin:
     async def _ask_other_side(self, other: NodeInfo) -> JoinResource:
         """Return the command with which the owner of the other node moves it here. A locked cluster invites it."""
         own = self._local_node.announcement()
-        command = (await self._join_requests.invite()).command if own.locked else _join_command(own)
+        command = (await self._join_requests.invite()).command if own.locked else cluster_choice.join_command(own)
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
         sentences = [message(reason, nodes=self._names_in(other)), message("join.run_there", node=other.node_name)]
         return _resource("elsewhere", sentences, command=command, machine=other.node_name)
@@ -196,7 +182,7 @@ class ManualJoin:
     def _consequences(self, other: NodeInfo) -> list[str]:
         """Return messages about what moves and what is lost. A node that has nothing to lose gets none."""
         local_node, state = self._local_node, self._replica.state
-        is_locked = local_node.access.lock is not None
+        is_locked = local_node.lock is not None
         if local_node.membership is None or (local_node.is_unused and not is_locked):
             return []
         me = local_node.member
@@ -204,8 +190,8 @@ class ManualJoin:
         moves_alone = self._moves_alone(other)
         moving = [me] if moves_alone else [me, *companions]
         names = [f"{member.name} ({member.address})" for member in moving]
-        target = {"others": self._names_in(other), "address": other.address}
-        sentences = [message("join.moves", nodes=names, n=len(names), **target)]
+        others = self._names_in(other)
+        sentences = [message("join.moves", nodes=names, n=len(names), others=others, address=other.address)]
         if companions and moves_alone:
             behind = [member.name for member in companions]
             sentences.append(message("join.left_behind", nodes=behind, n=len(behind)))
@@ -213,6 +199,8 @@ class ManualJoin:
             sentences.append("join.full_access")
         if state.tasks:
             sentences.append(message("join.downloads_move", n=len(state.tasks)))
+        if state.tasks and other.locked and not is_locked:
+            sentences.append("join.downloads_paused")
         sentences.append("join.history_lost")
         if changed := state.settings.changed_fields(ClusterSettings()):
             text = "join.settings_lost" if other.locked else "join.settings_combined"

@@ -240,7 +240,7 @@ class LocalNode:
 
     def announcement(self) -> NodeInfo:
         """Describe this node to others."""
-        membership, state, is_locked = self.membership, self._replica.state, self.access.lock is not None
+        membership, state, is_locked = self.membership, self._replica.state, self.lock is not None
         return NodeInfo(
             node_id=self.member.id,
             node_name=self.member.name,

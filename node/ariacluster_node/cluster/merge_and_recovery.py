@@ -461,14 +461,18 @@ class ClusterMerge:
             raise NotReady("merge.in_progress") from None
 
     def _log_other_clusters(self) -> None:
-        others = {nodes[0].cluster_id: nodes for nodes in self.other_clusters()}
+        """Warn once of each other cluster, unless one of the two is about to join the other by itself."""
+        own = self._local_node.announcement()
+        others = {}
+        for nodes in self.other_clusters():
+            if not cluster_choice.unite_by_themselves(own, cluster_choice.best_informed(nodes)):
+                others[nodes[0].cluster_id] = nodes
         for cluster_id in others.keys() - self._logged_clusters:
-            names = sorted(node.node_name for node in others[cluster_id])
+            nodes = others[cluster_id]
             log.warning(
                 "another cluster with this name found",
-                cluster=cluster_id,
-                nodes=names,
-                hint="a node that was only tried out joins by itself; otherwise run `ariacluster join`",
+                nodes=", ".join(sorted(node.node_name for node in nodes)),
+                hint=to_text(cluster_choice.join_advice(own, cluster_choice.best_informed(nodes))),
             )
         self._logged_clusters = frozenset(others)
 

@@ -25,9 +25,9 @@ from ariacluster.time_zones import to_datetime, week_minute
 from ariacluster.units import format_size
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
+from ariacluster_node.cluster.cluster_choice import best_informed, join_advice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
-from ariacluster_node.cluster.manual_join import join_advice
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -336,9 +336,7 @@ class ClusterStatus:
             return problems
         for cluster_nodes in self._cluster_merge.other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
-            # Reports about a node that others pass on lack the size of its cluster.
-            other = max(cluster_nodes, key=lambda info: info.members)
-            advice = join_advice(self._local_node.announcement(), other)
+            advice = join_advice(self._local_node.announcement(), best_informed(cluster_nodes))
             problems.append(message("cluster.other", nodes=names, advice=advice))
         return problems
 

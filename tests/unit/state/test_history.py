@@ -113,7 +113,9 @@ def test_membership_changes_are_recorded() -> None:
     assert known(UpdateSettings(ClusterSettings(retry_delay=9, min_free=5))) == [
         "Settings were changed: Minimum free disk space, Wait before the first retry."
     ]
-    assert known(*2 * [ImportCluster("c9", ClusterSettings())]) == ["The cluster c9 was merged into this one."]
+    assert known(*2 * [ImportCluster("c9", ClusterSettings())]) == [
+        "Another cluster has joined this one, with its downloads."
+    ]
 
 
 def test_bulk_events_are_summarized_and_rare_events_kept() -> None:
