@@ -1,4 +1,4 @@
-"""Ask for confirmation, or for a password."""
+"""Ask for confirmation, for a choice, or for a password."""
 
 import getpass
 import signal
@@ -36,21 +36,38 @@ def can_ask(output: Output) -> bool:
 
 def confirm(question: str) -> bool:
     """Ask on stderr until the answer is yes or no; no answer means no."""
+    while (answer := _read_answer(f"{question} [y/N] ").lower()) not in ("", "n", "no", "y", "yes"):
+        pass
+    return answer.startswith("y")
+
+
+def choose(output: Output, question: str, choices: Sequence[str]) -> int:
+    """Ask for one of the numbered choices, and return its index. Exits if there is no answer."""
+    numbers = [str(number) for number in range(1, len(choices) + 1)]
+    output.say(question)
+    for number, choice in zip(numbers, choices, strict=True):
+        output.say(f"  {number}  {choice}")
+    while answer := _read_answer(f"Your choice [1-{len(choices)}]: "):
+        if answer in numbers:
+            return numbers.index(answer)
+    output.say("Nothing was changed.")
+    raise typer.Exit(ExitCode.FAILED)
+
+
+def _read_answer(question: str) -> str:
+    """Ask on stderr, and return the line that the user enters."""
     # Blocking the event loop is fine: nothing else runs.
     with _interruptible():
-        while True:
-            sys.stderr.write(f"{question} [y/N] ")
-            sys.stderr.flush()
-            try:
-                text = sys.stdin.readline()
-            except KeyboardInterrupt:
-                sys.stderr.write("\n")
-                raise
-            if not text:  # Ctrl-D
-                sys.stderr.write("\n")
-            answer = text.strip().lower()
-            if answer in ("", "n", "no", "y", "yes"):
-                return answer.startswith("y")
+        sys.stderr.write(question)
+        sys.stderr.flush()
+        try:
+            text = sys.stdin.readline()
+        except KeyboardInterrupt:
+            sys.stderr.write("\n")
+            raise
+    if not text:  # Ctrl-D
+        sys.stderr.write("\n")
+    return text.strip()
 
 
 def ask_secret(prompt: str) -> str:

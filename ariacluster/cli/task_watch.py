@@ -106,7 +106,7 @@ class Watch:
         targets: Mapping[str, str] | None = None,
     ) -> None:
         self._client = client
-        self._targets = targets or {}
+        self._targets = dict(targets or {})
         self._nodes: list[NodeResource] = []
         self._first_url = client.url
         self._everything = everything
@@ -162,11 +162,24 @@ class Watch:
             if self._misses[task_id] >= MAX_MISSES:
                 removed.append(self.tasks[task_id])
                 self.gone.add(task_id)
+        await self._follow_redirects(seen)
         for task in seen:
             self.tasks[task.id] = task
             self._misses.pop(task.id, None)
             self.gone.discard(task.id)
         return self.changes(seen), removed
+
+    async def _follow_redirects(self, seen: list[TaskResource]) -> None:
+        """Stop expecting files on a node that was removed, if its tasks have got another target."""
+        changed = [
+            task for task in seen if task.id in self._targets and task.deliver_to != self.tasks.get(task.id, task).deliver_to
+        ]
+        if not changed:
+            return
+        members = await self._client.nodes()
+        for task in changed:
+            if not nodes_named(self._targets[task.id], members):
+                del self._targets[task.id]
 
     async def _find_nodes(self) -> None:
         try:

@@ -31,6 +31,7 @@ from ariacluster.protocol.access import (
 )
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
 from ariacluster.protocol.joining import JoinBody, JoinResource
+from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
@@ -243,9 +244,19 @@ class NodeClient:
         response = await self._transport.call("GET", fill_path(routes.NODE, ref), query=query)
         return self._transport.decode(response, NodeResource)
 
-    async def remove_node(self, ref: str, *, force: bool = False) -> str:
-        """Remove a node by id or name and return a message for the user. Raises `Conflict` if it is online, unless `force`."""
-        query = {"force": "true"} if force else None
+    async def removal(self, ref: str) -> RemovalResource:
+        """Return the effects of `remove_node`."""
+        response = await self._patient().call("GET", fill_path(routes.NODE_REMOVAL, ref))
+        return self._transport.decode(response, RemovalResource)
+
+    async def remove_node(self, ref: str, *, force: bool = False, deliver_to: str | None = None) -> str:
+        """Remove a node by id or name and return a message for the user. Raises `Conflict` if it is online, unless `force`.
+
+        `deliver_to`: where its files go from now on; see `RemovedMember`.
+        """
+        query = {"force": "true"} if force else {}
+        if deliver_to is not None:
+            query["deliver_to"] = deliver_to
         return await self._delete(fill_path(routes.NODE, ref), query=query, idempotent=False)
 
     async def drain(self, ref: str, *, finish_within: float = 0) -> NodeResource:

@@ -170,3 +170,44 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             removing=known.removing,
             aliases=known.aliases,
         ).with_aliases([known.name])
+
+
+STAY = ""
+"""The value of `RemovedMember.deliver_to` that leaves files on the node that downloads them."""
+
+
+class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """A node that was removed from the cluster. Tasks and settings may still name it."""
+
+    id: str
+    name: str
+    aliases: tuple[str, ...] = ()
+    tags: dict[str, str] = {}
+    folder: str = ""
+    """The id of its download folder. A witness has none."""
+    removed_at: int = 0
+    """In ms since the epoch."""
+    deliver_to: str | None = None
+    """Where the files go that were meant for it: another target, `STAY`, or its own name to wait for a new node of that name.
+    None if no user has decided that."""
+
+    @classmethod
+    def of(cls, member: Member, removed_at: int) -> "RemovedMember":
+        return cls(
+            id=member.id,
+            name=member.name,
+            aliases=member.aliases,
+            tags={} if member.witness else member.tags,
+            folder="" if member.witness else member.folder,
+            removed_at=removed_at,
+        )
+
+    @property
+    def references(self) -> tuple[str, ...]:
+        """Everything that has meant this node in a task or a setting."""
+        return self.id, self.name, *self.aliases
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether its files wait for a new node of its name."""
+        return self.deliver_to == self.name

@@ -382,6 +382,8 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a keeper of a group. These files don't make the copy damaged."""
     is_requested: bool = False
     """For a keeper of a group: a user has asked for the pending sync on or for this folder in particular."""
+    awaits_successor: bool = False
+    """For a keeper of a group: its node was removed, and the user has chosen to wait for a new one of that name."""
 
 
 class Seeding(IntEnum):

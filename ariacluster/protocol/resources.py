@@ -641,6 +641,9 @@ class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
     confirm: str
     missing: list[NamedId]
     consequences: list[str]
+    consequence_codes: list[str] = []
+    consequence_values: list[Values] = []
+    """These two are the `consequences` as messages, for other languages."""
 
 
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -44,6 +44,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
+from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.peer_client import FilesKind, PeerClient
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterChanges
@@ -193,6 +194,7 @@ class Wiring:
             self.task_scheduler.run,
             self.copy_scheduler.run,
             self.lost_node_monitor.run,
+            self.node_removal.run,
             self.heartbeats.run,
             self.documents.run,
             self.usage.run,
@@ -392,6 +394,7 @@ class Wiring:
             lambda: [*setting_problems(replica.state), *self.copy_scheduler.problems()],
             attention.counts,
         )
+        self.node_removal = NodeRemoval(replica, node_status, node_actions, self.cluster_status, clock)
         owner_token = secrets.token_hex(32)
         authenticator = Authenticator(local_node, clock, owner_token)
         self.task_files = TaskFiles(
@@ -439,6 +442,7 @@ class Wiring:
             ),
             task_actions=task_actions,
             node_actions=node_actions,
+            node_removal=self.node_removal,
             cluster_status=self.cluster_status,
             replica=replica,
             local_node=local_node,

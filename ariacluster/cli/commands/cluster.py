@@ -63,7 +63,11 @@ async def transfer(
 
 
 async def recover(invocation: Invocation, yes: YesOption = False) -> None:
-    """Start a new cluster from the data of this node. Only if the missing nodes are gone for good."""
+    """Start a new cluster from the data of this node. Only if the missing nodes are gone for good.
+
+    It keeps them as members, as you need it after restoring a backup. For a dead machine, `ariacluster node rm NAME` does this
+    and everything else.
+    """
     async with invocation.client() as client:
         plan = await client.recovery()
         confirm_or_exit(invocation.output, plan.consequences, "Recover the cluster?", yes)

@@ -11,9 +11,9 @@ from rich.text import Text
 from ariacluster import units
 from ariacluster.cli.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.cli.command_groups import Invocation, command, group
+from ariacluster.cli.commands import node_removal
 from ariacluster.cli.commands.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
 from ariacluster.client.client import NodeClient
@@ -47,7 +47,8 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster node set nas --slots own --download-limit 0 --upload-limit 500k",
     ]
     command(nodes, "set", examples=set_examples)(set_)
-    command(nodes, "rm", examples=["ariacluster node rm nas"])(rm)
+    rm_examples = ["ariacluster node rm nas", "ariacluster node rm nas --deliver-to workstation --yes"]
+    command(nodes, "rm", examples=rm_examples)(node_removal.rm)
     command(app, "workers", hidden=True, examples=["ariacluster workers"])(ls)
 
 
@@ -133,25 +134,6 @@ async def set_(
         raise typer.BadParameter("Nothing to set.", param_hint="--slots, --download-limit or --upload-limit")
     async with invocation.client() as client:
         _show(invocation, await client.set_limits(node, patch))
-
-
-async def rm(
-    invocation: Invocation,
-    node: Node,
-    force: Annotated[bool, typer.Option("--force", help="Remove it even if it is online.")] = False,
-) -> None:
-    """Remove a node from the cluster.
-
-    Its unfinished tasks run on other nodes. If you start the node again, it rejoins. If two nodes have the name, the
-    offline one is removed.
-    """
-    async with invocation.client() as client:
-        message = await client.remove_node(node, force=force)
-    result = {"id": node, "message": message}
-    if invocation.output.for_people:
-        print_result(invocation.output, result)
-    else:
-        invocation.output.document(result)
 
 
 async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: NodeResource) -> int:

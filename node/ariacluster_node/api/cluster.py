@@ -105,10 +105,14 @@ async def recovery(request: web.Request) -> web.Response:
     resources.ClusterResource,
     body=RecoverRequest,
     example={"confirm": "0123456789abcdef"},
-    errors=(Conflict,),
+    errors=(Forbidden, Conflict),
 )
 async def recover(request: web.Request) -> web.Response:
+    """Only for the owner or `admin`, in open clusters too: this node may have slept through the lock, and would give its
+    secrets to whoever joins the new cluster."""
     services = request.app[SERVICES]
+    if not principal_of(request).is_trusted:
+        raise Forbidden(services.cluster_status.recovery_refusal())
     confirm = (await parse_body(request, RecoverRequest)).confirm
     plan = services.cluster_status.recovery()
     if confirm != plan.confirm:

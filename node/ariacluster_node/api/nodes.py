@@ -1,11 +1,15 @@
 """Handlers for nodes: list, set limits, drain and remove."""
 
 from aiohttp import web
+from msgspec.structs import replace
 
+from ariacluster.domain.errors import Conflict, NotFound, Unavailable
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import DrainRequest, NodePatch
 from ariacluster.protocol.resources import NodeResource
+from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.files import FILES
 from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body
 from ariacluster_node.api.responses import json_response, paging_headers, read_response
@@ -15,12 +19,14 @@ from ariacluster_node.api.route_declarations import (
     LIMIT,
     OFFSET,
     PAGED,
+    TEXT,
     Message,
     Parameter,
     Routes,
     integer,
 )
-from ariacluster_node.api.services import read_services, write_services
+from ariacluster_node.api.services import SERVICES, read_services, write_services
+from ariacluster_node.state.delivery_rules import resolve_here
 from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()
@@ -110,19 +116,46 @@ async def undrain(request: web.Request) -> web.Response:
 
 
 @routes.operation(
+    "get",
+    paths.NODE_REMOVAL,
+    "Show which files are lost with a node, and which settings and tasks name it",
+    RemovalResource,
+    errors=(NotFound, Conflict, Unavailable),
+    local=True,
+)
+async def removal(request: web.Request) -> web.Response:
+    services, name_or_id = request.app[SERVICES], request.match_info["id"]
+    needs_recovery = await services.node_removal.needs_recovery(name_or_id)
+    await services.heartbeats.refresh()
+    plan = await services.node_removal.plan(name_or_id, needs_recovery=needs_recovery)
+    if needs_recovery and not principal_of(request).is_trusted:
+        plan = replace(plan, recovery_refusal=services.cluster_status.recovery_refusal(plan.node))
+    return json_response(plan)
+
+
+@routes.operation(
     "delete",
     paths.NODE,
     "Remove a node from the cluster",
     Message,
-    parameters=(Parameter("force", "Remove it even if it is online.", FLAG),),
+    parameters=(
+        Parameter("force", "Remove it even if it is online.", FLAG),
+        Parameter(
+            "deliver_to",
+            "Where its files go from now on: another node, its own name to wait for a new node, or empty to leave "
+            "them where they are downloaded. Without it, settings and tasks go on naming the node.",
+            TEXT,
+        ),
+    ),
     alias=paths.WORKER,
 )
 async def remove_node(request: web.Request) -> web.Response:
     force = bool_param(request, "force")
     services = await write_services(request)
+    deliver_to = resolve_here(request.query.get("deliver_to"), services.local_node.member)
     await services.heartbeats.refresh()
-    member = await services.node_actions.remove(request.match_info["id"], force=force)
-    return json_response({"message": f"Node {member.name} ({member.id}) removed from the cluster"})
+    removed = await services.node_removal.remove(request.match_info["id"], force=force, deliver_to=deliver_to)
+    return json_response({"message": f"Node {removed.name} ({removed.id}) removed from the cluster"})
 
 
 def _sort_key(node: NodeResource) -> str:

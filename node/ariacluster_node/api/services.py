@@ -12,6 +12,7 @@ from ariacluster_node.cluster.manual_join import ManualJoin
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.speed_history import SpeedHistory
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
@@ -39,6 +40,7 @@ class Services:
 
     task_actions: TaskActions
     node_actions: NodeActions
+    node_removal: NodeRemoval
     cluster_status: ClusterStatus
     replica: Replica
     local_node: LocalNode

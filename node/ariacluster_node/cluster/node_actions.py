@@ -1,17 +1,12 @@
-"""Actions on nodes: drain, set limits, remove."""
-
-import asyncio
-import contextlib
+"""Actions on nodes: find, drain and set limits. `node_removal` removes them."""
 
 import msgspec
 
-from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, UnknownOutcome
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member
 from ariacluster.protocol.requests import NodePatch
-from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.state.commands import Drain, SetNodeLimits, SetRemoving, Undrain, Unregister
+from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
@@ -34,13 +29,13 @@ class NodeActions:
         if not found:
             raise NotFound("node_error.unknown", node=name_or_id)
         if len(found) > 1:
-            found = [member for member in found if self._is_online(member) == prefer_online] or found
+            found = [member for member in found if self.is_online(member) == prefer_online] or found
         if len(found) > 1:
             ids = [f"{member.id} ({member.api_address})" for member in found]
             raise Conflict("node_error.several", n=len(found), node=name_or_id, ids=ids)
         return found[0]
 
-    def _is_online(self, member: Member) -> bool:
+    def is_online(self, member: Member) -> bool:
         """Return whether the node runs. One with a successor doesn't, however recent its last report is."""
         has_successor = any(member.id in other.aliases for other in self._replica.state.members.values())
         return self._node_status.is_reachable(member.id) and not has_successor
@@ -82,45 +77,3 @@ class NodeActions:
 
         await self._replica.change_current(command)
         return member
-
-    async def remove(self, name_or_id: str, *, force: bool) -> Member:
-        """Remove a node from the cluster, with its vote. Its tasks run elsewhere. An online node is removed only by `force`.
-        Needs recent status reports."""
-        member = self.find(name_or_id, prefer_online=False)
-        if self._is_online(member) and not force:
-            raise Conflict("node_error.online", node=member.name)
-        if len(self._replica.state.members) > 1 and self._is_needed(member.id):
-            await self._take_vote(member)
-        try:
-            await self._replica.change(Unregister(member.id))
-        except UnknownOutcome:
-            # The others may disconnect a node before it has seen its own removal in the log.
-            if member.id != self._replica.node_id or not await self._was_removed():
-                raise
-        return member
-
-    async def _was_removed(self) -> bool:
-        """Return whether a member says within a few seconds that this node was removed."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(2 * LEADERLESS_S):
-                while not self._replica.exclusion:  # noqa: ASYNC110  # no event reports this
-                    await asyncio.sleep(BUSY_INTERVAL_S)
-        return self._replica.was_removed
-
-    def _is_needed(self, node: str) -> bool:
-        """Return whether the other voters may lack a majority without this node."""
-        status = self._replica.consensus.status()
-        online = {view.member.id for view in self._node_status.views() if view.online} | {status.me}
-        others = online.intersection(status.voters) - {node}
-        return node in status.voters and (node == status.leader or 2 * len(others) <= len(status.voters))
-
-    async def _take_vote(self, member: Member) -> None:
-        """Have the member hand over the lead and its vote. After its removal it couldn't, because nobody talks to it."""
-        await self._replica.change(SetRemoving(member.id, True))
-        try:
-            async with asyncio.timeout(RELEASE_TIMEOUT_S):
-                while self._is_needed(member.id):  # noqa: ASYNC110  # no event reports this
-                    await asyncio.sleep(BUSY_INTERVAL_S)
-        except TimeoutError:
-            await self._replica.change(SetRemoving(member.id, False))
-            raise Conflict("node_error.needed", node=member.name) from None

@@ -215,8 +215,6 @@ class LostNodeMonitor:
                 await self._propose(commands)
 
     async def _propose(self, commands: list[Command]) -> None:
-        # Read the names first: a removed member has none afterwards.
-        names = {member.id: member.name for member in self._replica.state.members.values()}
         try:
             await self._replica.propose(commands)
         except AriaClusterError as error:
@@ -225,9 +223,9 @@ class LostNodeMonitor:
         for command in commands:
             match command:
                 case MarkLost(node, since):
-                    log.info("node lost" if since else "node back", node=names.get(node, node))
+                    log.info("node lost" if since else "node back", node=self._replica.state.name_of(node))
                 case Unregister(node):
-                    log.warning("offline node removed", node=names.get(node, node))
+                    log.warning("offline node removed", node=self._replica.state.name_of(node))
 
     def _decide(self, status: ConsensusStatus) -> list[Command]:
         state = self._replica.state

@@ -1,5 +1,6 @@
 """Describe the nodes and the cluster, with its problems, for `/status`, `/nodes` and `/cluster`."""
 
+import shlex
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from itertools import islice
@@ -266,26 +267,32 @@ class ClusterStatus:
         membership = self._local_node.membership
         if membership is None:
             raise NotReady("cluster.not_joined")
-        missing = self._missing()
-        names = " and ".join(node.name for node in missing) or "the missing nodes"
-        me = self._local_node.member.name
-        lock_warning = (
-            f"The password, tokens and members that {me} knows apply, so repeat any revocation or removal that it has "
-            "missed. In that case, the other nodes don't follow until you restart them with an invitation."
-        )
+        missing, me = self._missing(), self._local_node.member.name
+        consequences = ["home.no_recovery_needed"] if self._home_networks.private else []
+        consequences.append(message("recover.keeps", node=me, n=len(self._replica.state.tasks)))
+        if missing:
+            consequences.append(message("recover.loses", node=me, nodes=[node.name for node in missing]))
+        consequences.append("recover.others")
+        if self._local_node.access.lock:
+            consequences.append(message("recover.lock", node=me))
         return RecoveryResource(
             confirm=membership.cluster_id,
             missing=missing,
-            consequences=[
-                *([to_text("home.no_recovery_needed")] if self._home_networks.private else []),
-                f"A new cluster starts with the {len(self._replica.state.tasks)} tasks that {me} knows.",
-                f"Changes that {names} made and {me} doesn't have are missing until they are back.",
-                "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
-                "Nodes that come back join the new cluster automatically and add their data.",
-                *([lock_warning] if self._local_node.access.lock else []),
-                "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster join`.",
-            ],
+            consequences=[to_text(consequence) for consequence in consequences],
+            consequence_codes=[code for code, _ in map(split, consequences)],
+            consequence_values=[values for _, values in map(split, consequences)],
         )
+
+    def recovery_refusal(self, gone: NamedId | None = None) -> str:
+        """Return the message that only an owner may recover the cluster. `gone`: the node that the user wants to remove."""
+        return message("recover.owner_needed", node=self._local_node.member.name, command=self._recovery_command(gone))
+
+    def _recovery_command(self, gone: NamedId | None) -> str:
+        """Return the command that recovers the cluster. A node that has never got the log has no members to remove."""
+        if gone is None or gone.id not in self._replica.state.members:
+            return "ariacluster cluster recover"
+        has_namesake = sum(member.name == gone.name for member in self._replica.state.members.values()) > 1
+        return f"ariacluster node rm {gone.id if has_namesake else shlex.quote(gone.name)}"
 
     def _missing(self) -> list[NamedId]:
         status, membership = self._replica.status, self._local_node.membership
@@ -302,7 +309,10 @@ class ClusterStatus:
                 "cluster.standalone", reason=lost or "cluster.no_majority_some", node=self._local_node.member.name
             )
             names = [node.name for node in cluster.missing] if lost or not cluster.voters else []
-            return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names)) if names else alone]
+            if not names:
+                return [alone]
+            command = self._recovery_command(cluster.missing[0])
+            return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         gone = [
             view.member

@@ -1,6 +1,7 @@
 """Reach other nodes; versions, clocks, cluster problems."""
 
 import asyncio
+import shlex
 import contextlib
 import errno
 import time
@@ -299,12 +300,13 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
 
 def _reachability_advice(probe: ProbeResult) -> str:
     port = probe.node.api_address.rpartition(":")[2]
+    is_lost_member = not probe.node.expected_online and probe.node.name != probe.node.api_address
+    remove = f" If it is gone for good, run `ariacluster node rm {shlex.quote(probe.name)}`." if is_lost_member else ""
     if probe.api_error == REFUSED:
-        remove = "" if probe.node.expected_online else " If it is gone for good, run `ariacluster node rm NAME`."
         return f"No node listens on port {port} there. Start it, or check its log.{remove}"
     if probe.node.expected_online:
         return f"Allow TCP port {port} in the firewall of that machine. Nodes use it to talk to each other."
-    return f"Check that the machine is on and that its firewall allows TCP port {port}."
+    return f"Check that the machine is on and that its firewall allows TCP port {port}.{remove}"
 
 
 def evaluate_versions(versions: Mapping[str, str], running_version: str | None) -> list[Finding]:

@@ -167,7 +167,7 @@ class CopyResources:
             blocked = max(transfers, key=lambda one: one.reachable)
             return message("copy.waiting", node=blocked.node.name, reason=_reason_of(blocked))
         if is_delivering:
-            return message("file_error.no_target", node=task.spec.deliver_to)
+            return message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
         return "copy.too_few" if copy_placement.lacks_copies(task, self._folders) else ""
 
     def _progress(self, task: Task, member: Member) -> Progress | None:

@@ -10,11 +10,11 @@ import msgspec
 
 from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.member import Member, NodeLimits, RemovedMember
 from ariacluster.domain.settings import needs_owner, sensitive_values, settings_hash, with_defaults_for
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.messages import message
-from ariacluster_node.state import merge_rules, retry
+from ariacluster_node.state import delivery_rules, merge_rules, retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Admit,
@@ -23,6 +23,7 @@ from ariacluster_node.state.commands import (
     ImportHistory,
     ImportMember,
     ImportRemovals,
+    ImportRemovedMember,
     ImportTask,
     ImportUsage,
     Invite,
@@ -180,16 +181,27 @@ def _register(state: ClusterState, command: Register, at: int) -> Outcome:
     return None
 
 
-def _unregister(state: ClusterState, command: Unregister, _at: int) -> Outcome:
+def _unregister(state: ClusterState, command: Unregister, at: int) -> Outcome:
     member = state.members.get(command.node)
-    if member is None:
+    removed = RemovedMember.of(member, at) if member else state.removed_members.get(command.node)
+    if removed is None or (member is None and command.deliver_to is None):
         return _no_such_node(command.node)
-    if len(state.members) == 1:
+    if member and len(state.members) == 1:
         return Refusal("conflict", message("refused.only_node", node=member.name))
-    state.note(Kind.NODE_LEFT, command.node)
-    _pass_on_to_namesake(state, member)
-    state.drop_member(command.node)
-    return None
+    removed = msgspec.structs.replace(removed, deliver_to=command.deliver_to)
+    others = [other for other in state.members.values() if other.id != command.node]
+    if command.deliver_to is not None and not delivery_rules.can_redirect(removed, others):
+        return Refusal("invalid_input", message("file_error.no_target", node=command.deliver_to), field="deliver_to")
+    if member:
+        state.note(Kind.NODE_LEFT, command.node)
+        if successor := successor_of(state, member):
+            _succeed(state, member, successor)
+        state.drop_member(command.node)
+    state.put_removed_member(removed)
+    redirection = delivery_rules.Redirection(state.members.values(), [removed])
+    settings = redirection.settings(state.settings)
+    owners = dict.fromkeys(settings.changed_fields(state.settings), command.owner) if command.owner else {}
+    return _update_settings(state, UpdateSettings(settings, owners=owners), at)
 
 
 def _succeed_at_same_address(state: ClusterState, new: Member) -> None:
@@ -199,10 +211,11 @@ def _succeed_at_same_address(state: ClusterState, new: Member) -> None:
             _succeed(state, old, state.members[new.id])
 
 
-def _pass_on_to_namesake(state: ClusterState, old: Member) -> None:
-    """Let the only other member with its name succeed an offline one: the machine may have a new address, too."""
-    if (old.lost_since or old.vote_released) and len(others := _namesakes(state, old)) == 1:
-        _succeed(state, old, others[0])
+def successor_of(state: ClusterState, old: Member) -> Member | None:
+    """Return the member that succeeds an offline one when that is removed: the only other one with its name. The machine may
+    have a new address, too."""
+    others = _namesakes(state, old)
+    return others[0] if (old.lost_since or old.vote_released) and len(others) == 1 else None
 
 
 def _reclaim_aliases(state: ClusterState, member: Member) -> None:
@@ -324,6 +337,8 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
 
 def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
+    if member.id in state.removed_members:
+        return None  # A node that follows a recovery late must not bring back one that was removed since.
     if known is None:
         if state.lock and (not command.recovers or command.source in state.merged_clusters):
             return _LOCKED
@@ -332,6 +347,12 @@ def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outco
         state.put_member(msgspec.structs.replace(known, limits=member.limits, drain_until=member.drain_until))
     if known and command.source not in state.merged_clusters:
         _add_aliases(state, known.id, member.references)  # a backup may be restored under another name
+    return None
+
+
+def _import_removed_member(state: ClusterState, command: ImportRemovedMember, _at: int) -> Outcome:
+    if command.removed.id not in state.members and command.removed.id not in state.removed_members:
+        state.put_removed_member(command.removed)
     return None
 
 
@@ -466,6 +487,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     RecordUsage: _record_usage,
     MarkNotified: _mark_notified,
     ImportMember: _import_member,
+    ImportRemovedMember: _import_removed_member,
     ImportCluster: _import_cluster,
     ImportHistory: _import_history,
     ImportUsage: _import_usage,

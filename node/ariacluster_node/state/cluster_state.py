@@ -15,7 +15,7 @@ import msgspec
 from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import DAY_S, ClusterSettings
 from ariacluster.domain.task import (
     TRANSITIONS,
@@ -39,6 +39,9 @@ MAX_REMOVED_IDS = 262_144
 """Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
 the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files after the list was emptied."""
 
+MAX_REMOVED_MEMBERS = 256
+"""Removed nodes whose names are remembered. Containers may get a new id with every start."""
+
 DROP_BATCH = 4096
 """Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
 `OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
@@ -56,6 +59,7 @@ VALUES = (
     "members", "settings", "holds", "outages", "next_seq", "latest_submit_at", "merged_clusters", "successor",
     "term", "history", "usage", "notified", "latest_at", "members_changed", "lock", "access_version", "invitations",
     "setting_owners",
+    "removed_members",
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
@@ -168,6 +172,8 @@ class ClusterState:
     def __init__(self) -> None:
         self.tasks: dict[str, Task] = {}
         self.members: dict[str, Member] = {}
+        self.removed_members: dict[str, RemovedMember] = {}
+        """The latest removed nodes by id, the oldest first."""
         self.lock: Lock | None = None
         """Requests are checked against `LocalNode.access` instead, because a state may be outdated."""
         self.access_version = 0
@@ -321,8 +327,8 @@ class ClusterState:
         return min(failing, key=lambda outage: outage.until) if failing and len(failing) == len(own) else None
 
     def name_of(self, node: str) -> str:
-        """Return the name of a node, or its id if it is not a member."""
-        member = self.members.get(node)
+        """Return the name of a node, or its id if it is unknown."""
+        member = self.members.get(node) or self.removed_members.get(node)
         return member.name if member else node
 
     def record_of(self, me: Member) -> Member:
@@ -416,6 +422,14 @@ class ClusterState:
             self.access_version += member.id not in self.members
             self.members = self.members | {member.id: member}
             self.members_changed = True
+        if member.id in self.removed_members:
+            self.removed_members = {node: known for node, known in self.removed_members.items() if node != member.id}
+
+    def put_removed_member(self, removed: RemovedMember) -> None:
+        """Remember a removed node as the latest one."""
+        others = [known for known in self.removed_members.values() if known.id != removed.id]
+        self.removed_members = {known.id: known for known in [*others, removed][-MAX_REMOVED_MEMBERS:]}
+        self.members_changed = True
 
     def drop_member(self, node: str) -> None:
         self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}

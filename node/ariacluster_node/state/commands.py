@@ -10,7 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.member import Member, NodeLimits, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     Checkpoint,
@@ -486,6 +486,17 @@ class Unregister(msgspec.Struct, frozen=True, tag="unregister"):
     be removed."""
 
     node: str
+    deliver_to: str | None = None
+    """See `RemovedMember`. It changes the settings at once, and the tasks by `Redirect`. It may also be given for a node that
+    was removed earlier."""
+    owner: str = ""
+    """The node at which an owner has asked for this, if any. See `ClusterState.setting_owners`."""
+
+
+class Redirect(msgspec.Struct, frozen=True, tag="redirect"):
+    """Replace the removed nodes that a task names, as their `RemovedMember.deliver_to` says."""
+
+    task: str
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
@@ -549,6 +560,12 @@ class ImportMember(msgspec.Struct, frozen=True, tag="import_member"):
     member: Member
     source: str = ""
     recovers: bool = False
+
+
+class ImportRemovedMember(msgspec.Struct, frozen=True, tag="import_removed_member"):
+    """Remember a node that was removed from a cluster which is merged into this one."""
+
+    removed: RemovedMember
 
 
 class ImportCluster(msgspec.Struct, frozen=True, tag="import_cluster"):
@@ -667,7 +684,7 @@ TaskCommand = (
 
 MemberCommand = (
     Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
-    | SetFolder
+    | SetFolder | ImportRemovedMember
 )  # fmt: skip
 """Commands about the members."""
 
@@ -682,7 +699,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
-    | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand
+    | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
 )  # fmt: skip
 
 OLDEST_COMMAND_VERSION = 2

@@ -1,15 +1,16 @@
-"""Decide which nodes `deliver_to` names, and which delivery rule of the settings applies to a new task."""
+"""Decide which nodes `deliver_to` names, which delivery rule applies to a new task, and what replaces a removed node."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Member
-from ariacluster.domain.task import HERE, TaskSpec
+from ariacluster.domain.member import STAY, Member, RemovedMember
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import HERE, Copy, Task, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"
@@ -25,6 +26,9 @@ class Rule(NamedTuple):
     value: str
     deliver_to: str | None
     copies: int | None
+
+    def __str__(self) -> str:
+        return f"{self.key}={self.value}: {self.deliver_to or self.copies}"
 
 
 def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
@@ -84,3 +88,121 @@ def with_defaults(spec: TaskSpec, state: ClusterState) -> TaskSpec:
         if tags.get(rule.key) == rule.value:
             return msgspec.structs.replace(spec, deliver_to=rule.deliver_to, copies=spec.copies or rule.copies)
     return msgspec.structs.replace(spec, deliver_to=state.settings.deliver_to)
+
+
+def can_redirect(removed: RemovedMember, members: Iterable[Member]) -> bool:
+    """Return whether a user has said where the files of a removed node go, and that target exists or is awaited."""
+    return removed.deliver_to == STAY or removed.is_awaited or bool(targets(removed.deliver_to, members))
+
+
+class Redirection:
+    """Rewrites tasks and settings that name removed nodes, as their `RemovedMember.deliver_to` says.
+
+    A name or a tag that a member has always means that member. If several removed nodes had it, the last one counts.
+    """
+
+    def __init__(self, members: Iterable[Member], removed_members: Collection[RemovedMember]) -> None:
+        members = list(members)
+        self._workers = sorted((member for member in members if not member.witness), key=lambda member: member.id)
+        self._by_reference: dict[str, RemovedMember] = {}
+        self._by_folder: dict[str, RemovedMember] = {}
+        for removed in removed_members:
+            self._by_reference |= dict.fromkeys(removed.references, removed)
+            self._by_reference |= dict.fromkeys(_tag_targets(removed.tags), removed)
+            self._by_folder[removed.folder] = removed
+        for member in self._workers:
+            for reference in (ALL, *member.references, *_tag_targets(member.tags)):
+                self._by_reference.pop(reference, None)
+            self._by_folder.pop(member.folder, None)
+        self._decided = {removed.id: removed for removed in removed_members if can_redirect(removed, members)}
+
+    def __bool__(self) -> bool:
+        """Return whether anything may have to be rewritten."""
+        return bool(self._decided)
+
+    def changes(self, task: Task) -> bool:
+        """Return whether the task has to be rewritten."""
+        return self.spec(task) is not task.spec or bool(self.replaced_keepers(task))
+
+    def settings(self, settings: ClusterSettings) -> ClusterSettings:
+        """Return the settings with other targets in `deliver_to` and `delivery_rules`."""
+        deliver_to = self._target(settings.deliver_to)
+        settings = msgspec.structs.replace(settings, deliver_to=deliver_to)
+        old_rules = parse_rules(settings.delivery_rules)
+        if all(self._target(rule.deliver_to) == rule.deliver_to for rule in old_rules):
+            return settings
+        rules = []
+        for rule in old_rules:
+            target = self._target(rule.deliver_to)
+            if target or rule.copies:
+                rules.append(rule._replace(deliver_to=target))
+            elif deliver_to:
+                # Without a rule, these files would go to the default target. One copy leaves them where they are.
+                rules.append(rule._replace(deliver_to=None, copies=1))
+        return msgspec.structs.replace(settings, delivery_rules=", ".join(map(str, rules)))
+
+    def spec(self, task: Task) -> TaskSpec:
+        """Return the task's spec with another target, pin and tags; the same object if nothing changes."""
+        spec = task.spec
+        deliver_to, node = self._target(spec.deliver_to), self._pin(spec.node)
+        tags = self._required_tags(task, node) if spec.tags else spec.tags
+        if (deliver_to, node, tags) == (spec.deliver_to, spec.node, spec.tags):
+            return spec
+        # A tag that is no longer required is still preferred, so that a later node with it gets the task.
+        preferred = spec.prefer_tags | {key: value for key, value in spec.tags.items() if key not in tags}
+        return msgspec.structs.replace(spec, deliver_to=deliver_to, node=node, tags=tags, prefer_tags=preferred)
+
+    def replaced_keepers(self, task: Task) -> list[tuple[Copy, list[str] | None]]:
+        """Return the keepers of a group that were removed, each with the folders that take its place. None stands
+        for a node that has yet to join."""
+        if task.listing is None:
+            return []
+        replaced: list[tuple[Copy, list[str] | None]] = []
+        for copy in task.copies:
+            removed = self._by_folder.get(copy.folder)
+            if copy.surplus or removed is None or removed.id not in self._decided:
+                continue
+            heirs = [member.folder for member in targets(removed.deliver_to, self._workers)]
+            if heirs or not removed.is_awaited:
+                replaced.append((copy, heirs))
+            elif not copy.awaits_successor:
+                replaced.append((copy, None))
+        return replaced
+
+    def _find(self, reference: str | None) -> RemovedMember | None:
+        """Return the removed node that a name, an id or a tag means, if a user has decided what replaces it."""
+        removed = self._by_reference.get(reference or "")
+        return removed if removed and removed.id in self._decided else None
+
+    def _target(self, deliver_to: str | None) -> str | None:
+        removed = self._find(deliver_to)
+        if removed is None or (removed.is_awaited and deliver_to not in removed.references):
+            return deliver_to  # The new node will have the tag, too.
+        return removed.deliver_to or None
+
+    def _pin(self, node: str | None) -> str | None:
+        removed = self._find(node)
+        if removed is None:
+            return node
+        is_node = removed.is_awaited or any(removed.deliver_to in member.references for member in self._workers)
+        return removed.deliver_to if is_node else None
+
+    def _required_tags(self, task: Task, node: str | None) -> dict[str, str]:
+        """Return as many of the task's tags as one member has, if only a removed node had all of them."""
+        tags = task.spec.tags
+        allowed = [member for member in self._workers if member.may_run(node, ())]
+        if not allowed or any(member.may_run(node, tags.items()) for member in allowed):
+            return tags
+        for removed in reversed(self._decided.values()):
+            # A later task may require a tag on purpose that no node has yet.
+            if task.created_at <= removed.removed_at and tags.items() <= removed.tags.items():
+                if removed.is_awaited:
+                    return tags
+                best = max(allowed, key=lambda member: len(tags.items() & member.tags.items()))
+                return {key: value for key, value in tags.items() if best.tags.get(key) == value}
+        return tags
+
+
+def _tag_targets(tags: dict[str, str]) -> list[str]:
+    """Return the values of `deliver_to` that name a node with these tags."""
+    return [f"{key}={value}" for key, value in tags.items()]

@@ -38,6 +38,7 @@ from ariacluster_node.state.commands import (
     FinishDelivery,
     Outcome,
     RecordShare,
+    Redirect,
     Refusal,
     Remove,
     ReportCopy,
@@ -46,7 +47,7 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.delivery_rules import ALL, targets
+from ariacluster_node.state.delivery_rules import ALL, Redirection, targets
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     Folders,
@@ -180,6 +181,25 @@ def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> O
         if not spec.deliver_to:
             task = replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
     state.put(task)
+    return None
+
+
+def _redirect(state: ClusterState, task: Task, _command: Redirect, at: int) -> Outcome:
+    redirection = Redirection(state.members.values(), state.removed_members.values())
+    if not redirection.changes(task):
+        return None
+    folders, spec = folders_of(state.members), redirection.spec(task)
+    if task.listing:
+        for keeper, heirs in redirection.replaced_keepers(task):
+            task = keepers.with_replaced_keeper(task, keeper, heirs, folders)
+        task = replace(task, spec=spec)
+        # The user decides whether lost files are downloaded again.
+        state.put(as_delivering(state, task) if copies_with_files(task, folders) else task)
+        return None
+    if task.delivery_due and copies_with_files(task, folders):
+        return edit_delivery(state, task, spec, at)
+    # Files that have arrived once stay where they are. The new target is for a retry.
+    state.put(replace(task, spec=spec))
     return None
 
 
@@ -463,4 +483,5 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     RecordShare: _record_share,
     UseOrigin: _use_origin,
     RevokeLinks: _revoke_links,
+    Redirect: _redirect,
 }

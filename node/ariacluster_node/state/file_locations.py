@@ -161,12 +161,20 @@ def is_delivered(task: Task, folders: Folders) -> bool:
     """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now.
     The targets of a group are its keepers."""
     if task.listing:
+        if _waits_for_new_keeper(task, folders):
+            return False
         stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
         awaited = (copy for copy in task.copies if is_awaited_in(copy, folders))
         is_due = any(not _may_catch_up_later(task, copy, folders) for copy in awaited)
         return not stored.isdisjoint(keeping_folders(task, folders)) and not is_due
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
     return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
+
+
+def _waits_for_new_keeper(group: Task, folders: Folders) -> bool:
+    """Return whether the group has no keeper, and waits like a single download for the node that replaces a removed one."""
+    keepers = [copy for copy in group.copies if not copy.surplus]
+    return any(copy.awaits_successor for copy in keepers) and not any(copy.folder in folders for copy in keepers)
 
 
 def _may_catch_up_later(group: Task, copy: Copy, folders: Folders) -> bool:

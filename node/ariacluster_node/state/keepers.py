@@ -42,6 +42,17 @@ def with_keepers(group: Task, added: Collection[str]) -> Task:
     return replace(group, copies=tuple(copies.values()))
 
 
+def with_replaced_keeper(group: Task, removed: Copy, heirs: Collection[str] | None, folders: Folders) -> Task:
+    """Return the group with the `heirs` as keepers in place of one whose node was removed. None: the heir has yet to join."""
+    if heirs is None:
+        copies = (replace(copy, awaits_successor=True) if copy == removed else copy for copy in group.copies)
+        return replace(group, copies=tuple(copies))
+    group = with_heirs(group, folders)
+    known = {copy.folder for copy in group.copies if not copy.surplus}
+    group = replace(group, copies=tuple(copy for copy in group.copies if copy.folder != removed.folder))
+    return with_keepers(group, [folder for folder in heirs if folder not in known])
+
+
 def with_request(group: Task, targets: Collection[str]) -> Task:
     """Return the group after a sync for these folders, which become keepers."""
     group = with_keepers(group, targets)
@@ -86,7 +97,7 @@ def reopened(group: Task, folders: Folders, at: int) -> Task:
             job = copy.job if copy.job and not copy.arrived_at else CopyJob.DELIVERY
             partial = replace(partial, surplus=False, job=job, replaces=copy.replaces, arrived_at=copy.arrived_at)
             partial = replace(partial, damage=copy.damage if copy.state is CopyState.DAMAGED else "", kept=copy.kept)
-            partial = replace(partial, is_requested=copy.is_requested)
+            partial = replace(partial, is_requested=copy.is_requested, awaits_successor=copy.awaits_successor)
         else:
             partial = replace(partial, left_out=copy.left_out)
         copies.append(partial)

@@ -16,6 +16,7 @@ from ariacluster_node.state.commands import (
     ImportHistory,
     ImportMember,
     ImportRemovals,
+    ImportRemovedMember,
     ImportTask,
     ImportUsage,
     RecordMerge,
@@ -180,6 +181,7 @@ def export_commands(
     `RecordMerge` commands come last, because they say that everything is there.
     """
     yield from (ImportMember(member, cluster_id, recovers) for member in state.members.values())
+    yield from map(ImportRemovedMember, state.removed_members.values())
     yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None, state.setting_owners)
     if recovered:
         # Imported tasks get new numbers, so `seqs` would name the wrong ones.

@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.protocol.resources import DayUsage
@@ -59,6 +59,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     access_version: int = 0
     invitations: dict[bytes, Invitation] = {}
     setting_owners: dict[str, str] = {}
+    removed_members: tuple[RemovedMember, ...] = ()
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -110,6 +111,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     access_version: int
     invitations: dict[bytes, Invitation]
     setting_owners: dict[str, str]
+    removed_members: dict[str, RemovedMember]
 
 
 class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -152,6 +154,7 @@ def take(state: ClusterState) -> Snapshot:
         access_version=state.access_version,
         invitations=state.invitations,
         setting_owners=state.setting_owners,
+        removed_members=state.removed_members,
     )
 
 
@@ -181,6 +184,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         access_version=snapshot.access_version,
         invitations=snapshot.invitations,
         setting_owners=snapshot.setting_owners,
+        removed_members=tuple(snapshot.removed_members.values()),
     )
     # Tasks enter the state in the order of their seq and change in place, so the dict has that order by itself.
     for tasks in _batches(snapshot.tasks.values()):
@@ -206,6 +210,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
         raise unknown_schema(head.schema)
     state = ClusterState()
     state.members = {member.id: member for member in head.members}
+    state.removed_members = {removed.id: removed for removed in head.removed_members}
     state.merged_clusters = dict(head.merged_clusters)
     state.command_version = head.command_version
     state.settings = head.settings

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState, Trouble
 from ariacluster.messages import message
 from ariacluster.protocol.resources import (
@@ -47,7 +47,8 @@ class TaskResources:
         self._node_status = node_status
         self._now = now
         self._state = state = replica.state
-        self._names = {one: member.name for member in state.members.values() for one in member.references}
+        nodes: list[Member | RemovedMember] = [*state.removed_members.values(), *state.members.values()]
+        self._names = {reference: node.name for node in nodes for reference in node.references}
         self._candidates = decisions.candidates(state, node_status.views())
         self._copies = CopyResources(state, self._candidates, now)
         self._folders = folders_of(state.members)

@@ -1,0 +1,121 @@
+"""`node rm`: show what is lost with a node, ask where files go from now on, recover the cluster if necessary, and remove it."""
+
+import shlex
+from typing import Annotated
+
+import typer
+
+from ariacluster.cli import prompt
+from ariacluster.cli.command_groups import Invocation
+from ariacluster.cli.commands.completion import complete_nodes
+from ariacluster.cli.output import Output
+from ariacluster.cli.progress_view import print_result
+from ariacluster.cli.task_options import node_on_this_machine
+from ariacluster.cli.task_watch import nodes_named
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
+from ariacluster.domain.member import STAY
+from ariacluster.domain.task import HERE
+from ariacluster.messages import to_text
+from ariacluster.protocol.removal import RemovalResource
+
+RETRY_COMMAND = "ariacluster task retry --status attention"
+
+
+async def rm(
+    invocation: Invocation,
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes)],
+    deliver_to: Annotated[
+        str | None,
+        typer.Option(
+            "--deliver-to",
+            metavar="NODE",
+            help="Where its files go from now on: another node, '' to leave them where they are downloaded, or its own "
+            "name to wait for a new machine.",
+            autocompletion=complete_nodes,
+        ),
+    ] = None,
+    force: Annotated[bool, typer.Option("--force", help="Remove it even if it is online.")] = False,
+    yes: prompt.YesOption = False,
+) -> None:
+    """Remove a node from the cluster, for example because its machine has died.
+
+    It shows which files are lost, and asks where files go from now on. If the cluster can't work without the node, it offers
+    to recover the cluster. If you start the node again, it rejoins. If two nodes have the name, the offline one is removed.
+    """
+    output = invocation.output
+    async with invocation.client() as client:
+        plan = await client.removal(node)
+        _check_allowed(plan, force=force)
+        for effect in (*plan.recovery_effects, *plan.effects):
+            output.say(to_text(effect))
+        if deliver_to is not None:
+            deliver_to = await _resolve_target(client, plan, deliver_to)
+        elif plan.needs_target:
+            deliver_to = _ask_target(output, plan, yes)
+        if plan.recovery:
+            prompt.confirm_or_exit(output, [], f"Recover the cluster and remove {plan.node.name}?", yes)
+        elif plan.is_member and plan.effects:
+            prompt.confirm_or_exit(output, [], f"Remove {plan.node.name}?", yes)
+        # A removed node takes no more commands, so the next one has to go to another node.
+        removes_itself = plan.online and (await client.status()).node.id == plan.node.id
+        if plan.recovery:
+            await client.recover(plan.recovery.confirm)
+            output.note("The cluster is recovered.")
+        # The last report of a node that has just died may still count, but the user has confirmed that it is gone.
+        is_forced = force or plan.recovery is not None
+        result = {"id": node, "message": await client.remove_node(plan.node.id, force=is_forced, deliver_to=deliver_to)}
+    if not output.for_people:
+        output.document(result)
+        return
+    print_result(output, result)
+    if plan.needs_target:
+        output.say(_describe_target(plan, deliver_to))
+    if plan.lost and plan.targets:
+        where = f" on {plan.targets[0]}" if removes_itself else ""
+        output.say(f"To download the lost files again, run `{RETRY_COMMAND}`{where}.")
+
+
+def _check_allowed(plan: RemovalResource, *, force: bool) -> None:
+    """Raise the error that the node would answer with, before the user has answered any question."""
+    if plan.online and not force:
+        raise Conflict("node_error.online", node=plan.node.name)
+    if plan.recovery_refusal:
+        raise Forbidden(plan.recovery_refusal)
+    if not plan.is_member and not plan.needs_target:
+        raise NotFound("node_error.removed", node=plan.node.name)
+
+
+async def _resolve_target(client: NodeClient, plan: RemovalResource, deliver_to: str) -> str:
+    """Return the value of `--deliver-to` for the API. It is checked here, too, because a recovery can't be undone."""
+    if deliver_to in (STAY, plan.node.name, plan.node.id):
+        return plan.node.name if deliver_to else STAY
+    others = [node for node in await client.nodes() if node.id != plan.node.id and not node.witness]
+    if deliver_to == HERE:
+        here = await node_on_this_machine(client)
+        deliver_to = next((node.name for node in others if node.id == here and node.name in plan.targets), here)
+    if not nodes_named(deliver_to, others):
+        raise InvalidInput("file_error.no_target", node=deliver_to, field="--deliver-to")
+    return deliver_to
+
+
+def _ask_target(output: Output, plan: RemovalResource, yes: bool) -> str:
+    """Ask where files go from now on. No answer is right for everybody, so `--yes` doesn't choose one."""
+    choices = plan.choices
+    if yes or not prompt.can_ask(output):
+        for target, label in choices.items():
+            output.say(f"  --deliver-to {shlex.quote(target):<16} {to_text(label)}")
+        raise InvalidInput(
+            "Say where files go from now on. Run it again with `--yes` and one of these options.", field="--deliver-to"
+        )
+    labels = [to_text(label) for label in choices.values()]
+    return list(choices)[prompt.choose(output, to_text("remove.question"), labels)]
+
+
+def _describe_target(plan: RemovalResource, deliver_to: str | None) -> str:
+    if deliver_to == STAY:
+        return "Files now stay where they are downloaded."
+    if deliver_to == plan.node.name:
+        change = f"ariacluster node rm {shlex.quote(plan.node.name)}"
+        return f"Files wait for a new node named {plan.node.name}. To send them elsewhere, run `{change}` again."
+    return f"Files now go to {deliver_to}."

@@ -1,0 +1,74 @@
+"""The plan for removing a node, which the command line and the web app show before they ask."""
+
+import msgspec
+
+from ariacluster.domain.member import STAY
+from ariacluster.messages import message
+from ariacluster.protocol.resources import NamedId, OnlyCopiesResource, RecoveryResource
+from ariacluster.units import format_size
+
+
+class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
+    """`GET /nodes/{id}/removal`: the effects of removing a node."""
+
+    node: NamedId
+    is_member: bool = True
+    """False if the node was removed earlier. You can still say where its files go."""
+    online: bool = False
+    lost: OnlyCopiesResource | None = None
+    """The finished downloads whose files no other node has."""
+    settings: list[str] = []
+    """The settings that name the node."""
+    deliveries: int = 0
+    """The downloads that are meant for the node, and the folders that it keeps."""
+    pinned: int = 0
+    """The downloads that no other node may run, because of their `node` or their `tags`."""
+    short_of_copies: int = 0
+    """The downloads that ask for more `copies` than the other nodes can keep."""
+    targets: list[str] = []
+    """The nodes that can take its place, the responding one first. Each is a value for `deliver_to`."""
+    recovery: RecoveryResource | None = None
+    """Set if the cluster has no majority without the node. `POST /cluster/recover` must come first then."""
+    recovery_refusal: str = ""
+    """Why the sender of the request may not do that, as a message; empty if it may."""
+
+    @property
+    def needs_target(self) -> bool:
+        """Whether the user has to say where files go from now on."""
+        return bool(self.settings or self.deliveries or self.pinned)
+
+    @property
+    def choices(self) -> dict[str, str]:
+        """The answers to that question: messages by their value for `deliver_to`."""
+        choices = {target: message("remove.to_node", node=target) for target in self.targets}
+        choices[STAY] = "remove.stay"
+        choices.setdefault(self.node.name, message("remove.wait", node=self.node.name))
+        return choices
+
+    @property
+    def effects(self) -> list[str]:
+        """Messages about the files that are lost, and about everything that names the node."""
+        name, effects = self.node.name, []
+        if lost := self.lost:
+            size = format_size(lost.total_bytes)
+            effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))
+        if self.settings:
+            effects.append(message("remove.settings", node=name, n=len(self.settings), names=self.settings))
+        if self.deliveries:
+            effects.append(message("remove.deliveries", node=name, n=self.deliveries))
+        if self.pinned:
+            effects.append(message("remove.pinned", node=name, n=self.pinned))
+        if self.short_of_copies:
+            effects.append(message("remove.short_of_copies", n=self.short_of_copies))
+        return effects
+
+    @property
+    def recovery_effects(self) -> list[str]:
+        """Messages about why the cluster has to be recovered first, and what that costs."""
+        if self.recovery is None:
+            return []
+        effects = [message("remove.needs_recovery", node=self.node.name)]
+        if others := [node.name for node in self.recovery.missing if node.id != self.node.id]:
+            effects.append(message("remove.others_missing", nodes=others, n=len(others)))
+        costs = zip(self.recovery.consequence_codes, self.recovery.consequence_values, strict=False)
+        return effects + [message(code, **values) for code, values in costs]

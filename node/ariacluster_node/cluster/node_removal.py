@@ -1,0 +1,272 @@
+"""Remove a node: say what that costs, take its vote, and redirect the tasks that name it.
+
+One command removes the node, changes the settings and records where its files go. Rewriting 100,000 tasks in that command would
+block every node for seconds. So the same log entry redirects the first few hundred, and the leader redirects the others, as
+well as those that arrive later from a node that was away.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Iterable
+from itertools import islice
+
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    InvalidInput,
+    NoLeader,
+    NoQuorum,
+    NotFound,
+    UnknownOutcome,
+    by_code,
+)
+from ariacluster.domain.member import STAY, Member, RemovedMember
+from ariacluster.domain.task import FINAL, Task, name_of
+from ariacluster.messages import shorten
+from ariacluster.protocol.removal import RemovalResource
+from ariacluster.protocol.resources import NamedId, OnlyCopiesResource
+from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.status import MAX_NAMED_COPIES, ClusterStatus
+from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
+from ariacluster_node.state.cluster_commands import successor_of
+from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
+from ariacluster_node.state.delivery_rules import Redirection, can_redirect
+from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
+from ariacluster_node.state.history import MAX_NAME_CHARS
+from ariacluster_node.state.replica import IS_TRUSTED, Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent
+
+log = structlog.get_logger()
+
+REDIRECTS_PER_ENTRY = 250
+"""Tasks that one log entry redirects. Applying it takes about 20 ms."""
+
+TASKS_PER_STEP = 2_000
+"""Tasks that the leader checks before others get a turn on the event loop."""
+
+INTERVAL_S = 2.0
+"""Maximum seconds until a new leader goes on with the redirects."""
+
+MIN_PAUSE_S = 0.1
+
+
+class NodeRemoval:
+    """Plans and makes removals on request. `run` acts only on the leader."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        node_actions: NodeActions,
+        cluster_status: ClusterStatus,
+        clock: Clock,
+    ) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._node_actions = node_actions
+        self._cluster_status = cluster_status
+        self._clock = clock
+        self._unchecked: set[str] | None = None
+        """The tasks that have changed since the leader has last checked them. None stands for all."""
+        self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    # -- plan -----------------------------------------------------------------------------------------------------
+
+    async def needs_recovery(self, name_or_id: str) -> bool:
+        """Return whether the cluster has no majority, and this node is one of the missing voters. Raises `NoQuorum` if only
+        others are missing, because those may come back."""
+        try:
+            await self._replica.catch_up()
+        except (NoLeader, NoQuorum):
+            missing = self._cluster_status.cluster().missing
+            if not any(name_or_id in (node.id, node.name) for node in missing):
+                self._find(name_or_id)  # A misspelled name is the more useful error.
+                raise
+            return True
+        return False
+
+    async def plan(self, name_or_id: str, *, needs_recovery: bool) -> RemovalResource:
+        """Return the effects of `remove`. Needs recent status reports. Raises `NotFound` or `Conflict`."""
+        state, removed = self._replica.state, self._find(name_or_id)
+        member, others = state.members.get(removed.id), self._members_without(removed)
+        if not others:
+            raise Conflict("refused.only_node", node=removed.name)
+        # Any target but the node's own name changes everything that names it.
+        redirection = Redirection(others, [replace(removed, deliver_to=STAY)])
+        plan = RemovalResource(
+            node=NamedId(removed.id, removed.name),
+            is_member=member is not None,
+            online=member is not None and not needs_recovery and self._node_actions.is_online(member),
+            settings=list(redirection.settings(state.settings).changed_fields(state.settings)),
+            targets=self._targets(others),
+            recovery=self._cluster_status.recovery() if needs_recovery else None,
+        )
+        return await asyncio.to_thread(_with_tasks, plan, list(state.tasks.values()), removed, others, redirection)
+
+    def _find(self, name_or_id: str) -> RemovedMember:
+        """Return the record that a member gets when it is removed, or else that of a node that was removed earlier."""
+        try:
+            return RemovedMember.of(self._node_actions.find(name_or_id, prefer_online=False), self._clock.now())
+        except NotFound:
+            for removed in reversed(self._replica.state.removed_members.values()):
+                if name_or_id in (removed.id, removed.name):
+                    return removed
+            raise
+
+    def _members_without(self, removed: RemovedMember) -> list[Member]:
+        """Return the members as they will be after the removal."""
+        state = self._replica.state
+        others = {member.id: member for member in state.members.values() if member.id != removed.id}
+        if removed.id in state.members and (successor := successor_of(state, state.members[removed.id])):
+            others[successor.id] = successor.with_aliases(removed.references)
+        return list(others.values())
+
+    def _targets(self, members: list[Member]) -> list[str]:
+        """Return the names of the members that store files, or their ids if they share a name."""
+        names = [member.name for member in members]
+        ordered = sorted(members, key=lambda member: (member.id != self._replica.node_id, member.name))
+        return [member.name if names.count(member.name) == 1 else member.id for member in ordered if not member.witness]
+
+    # -- remove ---------------------------------------------------------------------------------------------------
+
+    async def remove(self, name_or_id: str, *, force: bool, deliver_to: str | None) -> RemovedMember:
+        """Remove a node from the cluster, with its vote. Its tasks run elsewhere. An online node is removed only by `force`.
+        `deliver_to`: see `RemovedMember`. Needs recent status reports."""
+        state, removed = self._replica.state, self._find(name_or_id)
+        member, others = state.members.get(removed.id), self._members_without(removed)
+        if member and self._node_actions.is_online(member) and not force:
+            raise Conflict("node_error.online", node=member.name)
+        removed = replace(removed, deliver_to=removed.name if deliver_to == removed.id else deliver_to)
+        if deliver_to is not None and not can_redirect(removed, others):
+            raise InvalidInput("file_error.no_target", node=deliver_to, field="deliver_to")
+        redirects = await asyncio.to_thread(
+            _first_redirects, list(state.tasks.values()), Redirection(others, [removed])
+        )
+        if member and others and self._must_hand_over(member):
+            await self._take_vote(member)
+        command = Unregister(removed.id, removed.deliver_to, owner=self._replica.node_id if IS_TRUSTED.get() else "")
+        try:
+            outcome, *_ = await self._replica.propose([command, *redirects])
+        except UnknownOutcome:
+            # The others may disconnect a node before it has seen its own removal in the log.
+            if removed.id != self._replica.node_id or not await self._was_removed():
+                raise
+            return removed
+        if isinstance(outcome, Refusal):
+            raise by_code(outcome.code)(outcome.detail, field=outcome.field or None)
+        return removed
+
+    async def _was_removed(self) -> bool:
+        """Return whether a member says within a few seconds that this node was removed."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(2 * LEADERLESS_S):
+                while not self._replica.exclusion:  # noqa: ASYNC110  # no event reports this
+                    await asyncio.sleep(BUSY_INTERVAL_S)
+        return self._replica.was_removed
+
+    def _must_hand_over(self, member: Member) -> bool:
+        """Return whether the other voters may lack a majority without this member.
+
+        That holds for every voter that runs: another one may have failed a moment ago, and still look online.
+        """
+        status = self._replica.consensus.status()
+        if member.id not in status.voters:
+            return False
+        online = {view.member.id for view in self._node_status.views() if view.online} | {status.me, status.leader}
+        return member.id in online or 2 * len(online.intersection(status.voters)) <= len(status.voters)
+
+    async def _take_vote(self, member: Member) -> None:
+        """Have the member hand over the lead and its vote. After its removal it couldn't, because nobody talks to it."""
+        await self._replica.change(SetRemoving(member.id, True))
+        try:
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                while self._must_hand_over(member):  # noqa: ASYNC110  # no event reports this
+                    await asyncio.sleep(BUSY_INTERVAL_S)
+        except TimeoutError:
+            await self._replica.change(SetRemoving(member.id, False))
+            raise Conflict("node_error.needed", node=member.name) from None
+
+    # -- redirect the remaining tasks -----------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await self._wake.wait(INTERVAL_S, at_least=MIN_PAUSE_S)
+            if not self._replica.is_active_leader or self._replica.standalone:
+                self._unchecked = None
+                continue
+            try:
+                await self._redirect_unchecked()
+            except AriaClusterError as error:
+                log.info("redirects postponed", reason=error.detail)
+                self._unchecked = None
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if not self._replica.state.removed_members:
+            return
+        if applied is None or applied.members_changed:
+            self._unchecked = None
+            self._wake()
+        elif self._unchecked is not None:
+            self._unchecked.update(after.id for _, after in applied.changes if after)
+
+    async def _redirect_unchecked(self) -> None:
+        state = self._replica.state
+        unchecked, self._unchecked = self._unchecked, set()
+        redirection = Redirection(state.members.values(), state.removed_members.values())
+        if not redirection:
+            return
+        task_ids = list(state.tasks if unchecked is None else unchecked)
+        for start in range(0, len(task_ids), TASKS_PER_STEP):
+            tasks = filter(None, map(state.tasks.get, task_ids[start : start + TASKS_PER_STEP]))
+            redirects = [Redirect(task.id) for task in tasks if redirection.changes(task)]
+            for first in range(0, len(redirects), REDIRECTS_PER_ENTRY):
+                await self._replica.propose(redirects[first : first + REDIRECTS_PER_ENTRY])
+            await asyncio.sleep(0)
+
+
+def _first_redirects(tasks: list[Task], redirection: Redirection) -> list[Redirect]:
+    """Return the redirects that fit into one log entry, those of unfinished tasks first."""
+    if not redirection:
+        return []
+    named = (task for task in sorted(tasks, key=lambda task: task.state in FINAL) if redirection.changes(task))
+    return [Redirect(task.id) for task in islice(named, REDIRECTS_PER_ENTRY)]
+
+
+def _with_tasks(
+    plan: RemovalResource, tasks: Iterable[Task], removed: RemovedMember, others: list[Member], redirection: Redirection
+) -> RemovalResource:
+    """Return the plan with its numbers about tasks. It reads all of them, so it runs in a thread."""
+    folders = {member.folder for member in others if not member.witness}
+    takes_folder_along = bool(removed.folder) and removed.folder not in folders
+    lost: list[Task] = []
+    deliveries = pinned = short_of_copies = 0
+    for task in tasks:
+        old, new = task.spec, redirection.spec(task)
+        if new.deliver_to != old.deliver_to or redirection.replaced_keepers(task):
+            deliveries += 1
+        if (new.node, new.tags) != (old.node, old.tags):
+            pinned += 1
+        if takes_folder_along and _is_only_in(task, removed.folder, folders):
+            lost.append(task)
+        elif takes_folder_along and isinstance(old.copies, int) and old.copies > len(folders):
+            short_of_copies += 1
+    plan = replace(plan, deliveries=deliveries, pinned=pinned, short_of_copies=short_of_copies)
+    if not lost:
+        return plan
+    names = [shorten(name_of(task), MAX_NAME_CHARS) for task in lost[:MAX_NAMED_COPIES]]
+    return replace(plan, lost=OnlyCopiesResource(count=len(lost), total_bytes=sum(map(size_of, lost)), names=names))
+
+
+def _is_only_in(task: Task, folder: str, other_folders: Collection[str]) -> bool:
+    """Return whether the finished files of a task are in this folder, and none of the others has all of them."""
+    has_files_there = task.result is not None and folder in occupied_folders(task)
+    return has_files_there and folders_with_files(task).isdisjoint(other_folders)
