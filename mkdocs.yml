@@ -41,6 +41,7 @@ nav:
       - installation.md
       - security.md
       - clustering.md
+      - replace-a-machine.md
       - monitoring.md
       - troubleshooting.md
   - Reference:

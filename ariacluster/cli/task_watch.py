@@ -172,7 +172,9 @@ class Watch:
     async def _follow_redirects(self, seen: list[TaskResource]) -> None:
         """Stop expecting files on a node that was removed, if its tasks have got another target."""
         changed = [
-            task for task in seen if task.id in self._targets and task.deliver_to != self.tasks.get(task.id, task).deliver_to
+            task
+            for task in seen
+            if task.id in self._targets and task.deliver_to != self.tasks.get(task.id, task).deliver_to
         ]
         if not changed:
             return

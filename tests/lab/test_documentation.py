@@ -349,8 +349,47 @@ async def test_security_guide(home: Home) -> None:
             assert "401" in await terminal.run("curl -fsS http://localhost:8000/tasks", 22)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
+async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
+    """The Pi stands in for the laptop, and the workstation for the new NAS."""
+    remove, invite, *rest = commands_of("docs/replace-a-machine.md")
+    hosts = (home.nas, home.pi, home.pi, home.workstation, home.workstation)
+    old_node, laptop_node, laptop, new_node, new_nas = shells = [await home.terminal(host) for host in hosts]
+    for shell in shells:
+        await shell.run("source .venv/bin/activate")
+    for shell, machine in ((old_node, "server"), (laptop_node, "laptop")):
+        shell.enter(f"ariacluster up --machine {machine}")
+        await shell.shows("is ready")
+    if is_locked:
+        await _run(laptop, "ariacluster cluster lock")
+    await laptop.run("ariacluster settings set deliver_to=nas")
+    await laptop.run("ariacluster add --watch --node nas https://example.org/lost.bin")
+    await home.lab.cut(home.nas)
+    await laptop.run("ariacluster add https://example.org/waiting.bin")
+    assert f"`{remove}`" in await laptop.run("ariacluster status")
+
+    laptop.enter(remove)
+    await laptop.shows(r"only copy of lost.bin[^$]*3  Wait for a new machine[^$]*Your choice")
+    laptop.answer("3")
+    assert f"`{rest[-1]}`" in await laptop.ends(0)
+    new_node.enter("ariacluster up --name nas")
+    if is_locked:
+        await new_node.shows("invit")
+        await new_nas.run(re.findall(r"ariacluster join \S+", await laptop.run(invite))[0])
+    await new_node.shows("is ready")
+    for command in rest:
+        await laptop.run(command)
+
+    async def has_both_files() -> bool:
+        folder = home.workstation.facts.files / "Downloads/aria-cluster"
+        return {file.name for file in folder.glob("*.bin")} == {"lost.bin", "waiting.bin"}
+
+    await home.lab.until(has_both_files, "the new NAS has the waiting file and the lost one", within=60)
+
+
 def test_every_page_with_commands_is_covered() -> None:
     pages = {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")}
-    others = ("getting-started", "tutorial", "security", "installation", "benchmarks")
+    others = ("getting-started", "tutorial", "security", "installation", "benchmarks", "replace-a-machine")
     covered = {*REFERENCE_PAGES, *(f"docs/{name}.md" for name in others)}
     assert {page for page in pages if commands_of(page)} == covered

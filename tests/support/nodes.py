@@ -121,6 +121,12 @@ class Node:
     async def post(self, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
         return await self.call("POST", path, body, headers)
 
+    async def recover(self) -> int:
+        """Recover the cluster as the node's owner, and return the status of the response."""
+        _, cluster = await self.get("/cluster")
+        headers = {"Authorization": f"Bearer {self.token}"}
+        return (await self.call("POST", "/cluster/recover", {"confirm": cluster["id"]}, headers))[0]
+
     async def call(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> tuple[int, Any]:

@@ -137,7 +137,7 @@ class NodeRemoval:
 
     # -- remove ---------------------------------------------------------------------------------------------------
 
-    async def remove(self, name_or_id: str, *, force: bool, deliver_to: str | None) -> RemovedMember:
+    async def remove(self, name_or_id: str, *, force: bool, deliver_to: str | None = None) -> RemovedMember:
         """Remove a node from the cluster, with its vote. Its tasks run elsewhere. An online node is removed only by `force`.
         `deliver_to`: see `RemovedMember`. Needs recent status reports."""
         state, removed = self._replica.state, self._find(name_or_id)

@@ -1,9 +1,9 @@
 """Reach other nodes; versions, clocks, cluster problems."""
 
 import asyncio
-import shlex
 import contextlib
 import errno
+import shlex
 import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC
@@ -300,8 +300,8 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
 
 def _reachability_advice(probe: ProbeResult) -> str:
     port = probe.node.api_address.rpartition(":")[2]
-    is_lost_member = not probe.node.expected_online and probe.node.name != probe.node.api_address
-    remove = f" If it is gone for good, run `ariacluster node rm {shlex.quote(probe.name)}`." if is_lost_member else ""
+    command = f"ariacluster node rm {shlex.quote(probe.node.name)}"
+    remove = "" if probe.node.expected_online else f" If it is gone for good, run `{command}`."
     if probe.api_error == REFUSED:
         return f"No node listens on port {port} there. Start it, or check its log.{remove}"
     if probe.node.expected_online:

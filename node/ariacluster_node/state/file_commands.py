@@ -194,7 +194,7 @@ def _redirect(state: ClusterState, task: Task, _command: Redirect, at: int) -> O
             task = keepers.with_replaced_keeper(task, keeper, heirs, folders)
         task = replace(task, spec=spec)
         # The user decides whether lost files are downloaded again.
-        state.put(as_delivering(state, task) if copies_with_files(task, folders) else task)
+        state.put(_after_delivery(state, as_delivering(state, task), at) if copies_with_files(task, folders) else task)
         return None
     if task.delivery_due and copies_with_files(task, folders):
         return edit_delivery(state, task, spec, at)

@@ -53,6 +53,17 @@ def with_replaced_keeper(group: Task, removed: Copy, heirs: Collection[str] | No
     return with_keepers(group, [folder for folder in heirs if folder not in known])
 
 
+def with_awaited_keeper(group: Task, state: ClusterState) -> Task:
+    """Return a new group without keepers as waiting, if its target was removed and a new node of that name is awaited."""
+    if group.copies:
+        return group
+    for removed in reversed(state.removed_members.values()):
+        if removed.is_awaited and removed.name == group.spec.deliver_to:
+            keeper = Copy(folder=removed.folder, state=CopyState.PARTIAL, job=CopyJob.DELIVERY, awaits_successor=True)
+            return replace(group, copies=(keeper,))
+    return group
+
+
 def with_request(group: Task, targets: Collection[str]) -> Task:
     """Return the group after a sync for these folders, which become keepers."""
     group = with_keepers(group, targets)

@@ -109,7 +109,8 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     )
     if task.listing:
         folders = folders_of(state.members)
-        task = keepers.reopened(keepers.with_keepers(task, target_folders(task, folders)), folders, at)
+        task = keepers.with_awaited_keeper(keepers.with_keepers(task, target_folders(task, folders)), state)
+        task = keepers.reopened(task, folders, at)
     state.put(task)
     state.next_seq += 1
     return None

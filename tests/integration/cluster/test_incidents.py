@@ -55,8 +55,7 @@ async def test_history_shows_incidents_and_survives_a_recovery(tmp_path: Path) -
 
         await until(has_noticed, "node1 misses the others", timeout=30)
         assert (await one.get(f"/tasks/{'f' * 16}"))[0] == 503
-        _, status = await one.get("/status")
-        assert (await one.post("/cluster/recover", {"confirm": status["cluster"]["id"]}))[0] == 200
+        assert await one.recover() == 200
 
         await wait_for_event(one, "majority_restored", "node1")
         lost, recovered = await wait_for_event(one, "majority_lost"), await wait_for_event(one, "cluster_recovered")

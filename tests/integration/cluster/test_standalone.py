@@ -208,8 +208,7 @@ async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(t
         await asyncio.to_thread((tmp_path / "backup").rename, nas.data)
         await nas.start("--no-mdns")
         await nas.ready()
-        cluster_id = (await nas.get("/cluster"))[1]["id"]
-        assert (await nas.post("/cluster/recover", {"confirm": cluster_id}))[0] == 200
+        assert await nas.recover() == 200
         laptop.process.resume()
         await shown(nas, later, "paused")
         await shown(nas, alone, "paused")
@@ -228,10 +227,9 @@ async def test_leader_finds_a_member_without_a_vote_that_has_recovered_the_clust
         await laptop.start("--no-mdns")  # Without `--join`, it won't look for the other node.
         await shown(laptop, at_home, "paused")
         on_trip = await add(laptop, "http://origin.invalid/trip", 202, paused=True)
-        confirm = {"confirm": (await laptop.get("/cluster"))[1]["id"]}
 
         async def has_recovered() -> bool:
-            return (await laptop.post("/cluster/recover", confirm))[0] == 200
+            return await laptop.recover() == 200
 
         await until(has_recovered, "the recovery", timeout=30)
         nas.process.resume()

@@ -121,7 +121,7 @@ async def test_laptop_carries_on_without_the_nas(tmp_path: Path, model: Hub) -> 
         assert (alone["created"], keepers(alone), stored(laptop, other)) == (True, [laptop.name], MODEL)
         assert alone["task"]["id"] != only_on_nas
 
-        assert (await laptop.post("/cluster/recover", {"confirm": (await laptop.get("/cluster"))[1]["id"]}))[0] == 200
+        assert await laptop.recover() == 200
         await Cluster([laptop]).leader()
         later_copy = await add(laptop, other, name="later")
         assert (later_copy["task"]["id"], later_copy["new_keepers"]) == (only_on_nas, [laptop.name])

@@ -98,7 +98,7 @@ async def test_get_cluster_returns_the_view_of_this_node(site: FakeSite) -> None
         assert (known["leader"], known["has_quorum"], len(known["missing"])) == (None, False, 2)
         status = (await ask("GET", "/status")).body
         assert status["cluster"] == known
-        assert "`ariacluster cluster recover`" in status["problems"][0]
+        assert "`ariacluster node rm m`" in status["problems"][0]
         assert any("network: y and z" in problem for problem in status["problems"])
 
 
@@ -157,7 +157,7 @@ async def test_recover_explains_itself_and_requires_confirmation(
         plan = (await ask("GET", "/cluster/recover")).body
         assert plan["confirm"] == WELCOME.cluster_id
         assert [requested_by["name"] for requested_by in plan["missing"]] == ["m", "o"]
-        assert "1 tasks" in plan["consequences"][0] and "m and o" in plan["consequences"][1]
+        assert "one download" in plan["consequences"][0] and "m and o" in plan["consequences"][1]
         for text, field in (({"confirm": "yes"}, "confirm"), ({"confirm": WELCOME.cluster_id, "now": True}, "now"),
                             ({}, None), ({"confirm": ""}, "confirm")):  # fmt: skip
             refused = await ask("POST", "/cluster/recover", text)

@@ -127,7 +127,7 @@ async def test_reports_include_members_and_times(site: FakeSite, node: SiteNode)
 async def test_new_leader_refuses_to_remove_a_node_that_has_yet_to_report(node: SiteNode) -> None:
     node.node_status.set_leading(True)
     with pytest.raises(Conflict, match="online"):
-        await node.node_actions.remove("b", force=False)
+        await node.node_removal.remove("b", force=False)
 
 
 async def test_node_is_offline_until_it_reports_to_new_leader(site: FakeSite, node: SiteNode) -> None:

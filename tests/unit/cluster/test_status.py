@@ -1,5 +1,6 @@
 import asyncio
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
@@ -7,7 +8,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.requests import NodePatch
-from ariacluster_node.cluster import node_actions
+from ariacluster_node.cluster import node_removal
 from ariacluster_node.state.commands import Assign, MarkLost, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
@@ -44,7 +45,7 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
     gone = site.nodes["n"]
     await site.commit(Submit(A, SPEC), Assign(A, 1, gone.me.id, ""), MarkLost(gone.me.id, 1))
     async with site.changing_voters():
-        taken = await node.node_actions.remove("n", force=False)
+        taken = await node.node_removal.remove("n", force=False)
     assert taken.id == gone.me.id
     assert gone.me.id not in node.replica.state.members
     node.node_status.update(StatusReport(node=node.me.id, disk_free=10**12))
@@ -54,40 +55,67 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
         await until(lambda: node.task(A).node == node.me.id)
     assert node.task(A).attempt == 2
     with pytest.raises(NotFound):
-        await node.node_actions.remove("n", force=False)
+        await node.node_removal.remove("n", force=False)
 
 
 async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     node.node_status.update(StatusReport(node=other.me.id))
     with pytest.raises(Conflict, match="--force"):
-        await node.node_actions.remove("n", force=False)
+        await node.node_removal.remove("n", force=False)
     assert other.me.id in node.replica.state.members
     async with site.changing_voters():
-        await node.node_actions.remove("n", force=True)
+        await node.node_removal.remove("n", force=True)
     assert other.me.id not in node.replica.state.members
 
 
 async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> None:
     async with site.changing_voters():
-        await node.node_actions.remove("n", force=True)
+        await node.node_removal.remove("n", force=True)
     with pytest.raises(Conflict, match="only node"):
-        await node.node_actions.remove("m", force=True)
+        await node.node_removal.remove("m", force=True)
 
 
 async def test_follower_can_remove_node(site: FakeSite) -> None:
     follower = site.nodes["n"]
     async with site.changing_voters():
-        await follower.node_actions.remove("m", force=True)
+        await follower.node_removal.remove("m", force=True)
     assert list(follower.replica.state.members) == [follower.me.id]
 
 
 async def test_voter_stays_if_nobody_takes_its_vote(node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_actions, "RELEASE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(node_removal, "RELEASE_TIMEOUT_S", 0.01)
     before = node.replica.state.members
     with pytest.raises(Conflict, match="was not removed"):
-        await node.node_actions.remove("n", force=True)
+        await node.node_removal.remove("n", force=True)
     assert node.replica.state.members == before
+
+
+async def test_running_voter_hands_over_although_the_others_look_online(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One of the others may have failed a moment ago."""
+    monkeypatch.setattr(node_removal, "RELEASE_TIMEOUT_S", 0.01)
+    leader, *others = await FakeSite().up("abc")
+    for other in others:
+        leader.node_status.update(StatusReport(node=other.me.id))
+    with pytest.raises(Conflict, match="was not removed"):
+        await leader.node_removal.remove("b", force=True)
+
+
+async def test_leader_redirects_the_tasks_that_one_entry_has_no_room_for(
+    site: FakeSite, node: SiteNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node_removal, "REDIRECTS_PER_ENTRY", 2)
+    spec = msgspec.structs.replace(SPEC, deliver_to="n")
+    await site.commit(*(Submit(f"{number:016}", spec) for number in range(7)))
+
+    def redirected() -> int:
+        return sum(task.spec.deliver_to == "m" for task in node.replica.state.tasks.values())
+
+    async with site.changing_voters():
+        await node.node_removal.remove("n", force=True, deliver_to="m")
+    assert redirected() == 2
+    async with background_tasks(node.node_removal.run()):
+        await until(lambda: redirected() == 7)
 
 
 async def test_node_is_drained_and_undrained(site: FakeSite, node: SiteNode) -> None:

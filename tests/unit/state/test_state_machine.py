@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.member import Member, NodeLimits, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     MAX_FAILURES,
@@ -45,6 +45,7 @@ from ariacluster_node.state.commands import (
     ImportHistory,
     ImportMember,
     ImportRemovals,
+    ImportRemovedMember,
     ImportTask,
     ImportUsage,
     Invite,
@@ -61,6 +62,7 @@ from ariacluster_node.state.commands import (
     RecordSeeding,
     RecordShare,
     RecordUsage,
+    Redirect,
     Refusal,
     Register,
     Release,
@@ -401,6 +403,7 @@ EVERY = [
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"), RecordSeeding("t", 1, 5, 5), StopSeeding("t"),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
     RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True), Expire("t"),
+    Redirect("t"), ImportRemovedMember(RemovedMember(id="x", name="x")),
 ]  # fmt: skip
 
 

@@ -8,8 +8,10 @@ from nicegui import ui
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import MAX_SLOTS
+from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource
+from ariacluster_ui.actions.access_dialogs import require_owner
 from ariacluster_ui.dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
@@ -39,7 +41,7 @@ class NodeActions:
             case "make_leader":
                 await self.make_leader(node)
             case "remove":
-                self.remove(node)
+                await self.remove(node.id)
 
     async def invite(self) -> None:
         with self._layout.showing_errors():
@@ -90,20 +92,41 @@ class NodeActions:
             await self._layout.store.client.transfer(node.id)
             self._layout.toast(t("leader.done", node=node.name), tone="ok")
 
-    def remove(self, node: NodeResource) -> None:
-        online = node.status != "offline"
+    async def remove(self, node_id: str) -> None:
+        """Show what is lost with a node and ask where files go from now on. Recover the cluster first if necessary."""
+        with self._layout.showing_errors():
+            plan = await self._layout.store.client.removal(node_id)
+            if plan.recovery is None or require_owner(self._layout):
+                self._open_removal(plan)
+
+    def _open_removal(self, plan: RemovalResource) -> None:
+        client, name, recovery = self._layout.store.client, plan.node.name, plan.recovery
 
         async def submit(values: dict[str, Any]) -> None:
-            await self._layout.store.client.remove_node(node.id, force=bool(values.get("force")))
-            self._layout.toast(t("remove.done", node=node.name))
-            ui.navigate.to("/nodes")
+            nonlocal recovery
+            if recovery:
+                await client.recover(recovery.confirm)
+                recovery = None  # If the removal fails, the next click repeats only that.
+            deliver_to = str(values["deliver_to"]) if plan.needs_target else None
+            force = bool(values.get("force")) or plan.recovery is not None
+            await client.remove_node(plan.node.id, force=force, deliver_to=deliver_to)
+            self._layout.toast(t("remove.done", node=name))
+            ui.navigate.to("/tasks?status=attention" if plan.lost else "/nodes")
 
+        fields = []
+        if plan.needs_target:
+            options = [(target, translate(label), "") for target, label in plan.choices.items()]
+            fields.append(radio_field("deliver_to", t("remove.question"), options[0][0], options))
+        if plan.online:
+            fields.append(checkbox_field("force", t("remove.force")))
+        recovery_text = " ".join(map(translate, plan.recovery_effects))
         open_dialog(
-            t("remove.title", node=node.name),
-            t("remove.text_online" if online else "remove.text", node=node.name),
-            action=t("remove.action"),
+            t("remove.title", node=name),
+            recovery_text or t("remove.text_online" if plan.online else "remove.text", node=name),
+            action=t("remove.recover_action" if recovery else "remove.action"),
             submit=submit,
-            fields=[checkbox_field("force", t("remove.force"))] if online else [],
+            fields=fields,
+            warnings=map(translate, plan.effects),
             danger=True,
         )
 

@@ -26,7 +26,12 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
     def one_node(ref: str) -> None:
         build_one(layout, ref)
 
-    return {"/nodes": lambda: build_all(layout), "/nodes/{ref}": one_node}
+    def removal(ref: str) -> None:
+        """The page of a node with its removal dialog, to which the banner about a lost majority leads."""
+        build_one(layout, ref)
+        ui.timer(0, lambda: NodeActions(layout).remove(ref), once=True)
+
+    return {"/nodes": lambda: build_all(layout), "/nodes/{ref}": one_node, "/nodes/{ref}/remove": removal}
 
 
 def build_all(layout: Layout) -> None:

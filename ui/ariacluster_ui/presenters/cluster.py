@@ -62,6 +62,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     Each has `tone` (error, warn, plain), `icon`, `to` (path of a page, or None) and `text`, a message of the node. `name` is
     the part of it that is printed in bold, and `command` the part that the user can copy.
     `full_disk`: the id of the node, if it lacks space. `setting`: the name of a setting that is wrong.
+    `remove`: id and name of a node without which there is no majority.
     """
     codes = chain(zip(status.problem_codes, status.problem_values, strict=False), repeat(("", Values())))
     found = [
@@ -71,6 +72,9 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     ]
     if found and (status.cluster.works_alone or status.cluster.private):
         found[0] |= {"tone": "plain", "icon": "info", "to": None}
+    if found and status.problem_codes[:1] == ["cluster.recover_hint"]:
+        gone = next((node for node in status.cluster.missing if node.id in nodes), None)
+        found[0]["remove"] = gone and {"id": gone.id, "name": gone.name}
     return found
 
 

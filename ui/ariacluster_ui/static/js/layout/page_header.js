@@ -112,6 +112,7 @@ export default {
       <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><Copyable v-if="p.command" :text="p.command"/>{{ p.end }}</p>
       <template v-if="p.full_disk"><a :href="largestFilesUrl(p.name)">{{ t('problem.largest_files') }}</a><a :href="url('/settings?focus=min_free')">{{ t('problem.min_free') }}</a></template>
       <a v-else-if="p.setting" :href="url('/settings?focus=' + p.setting)">{{ t('problem.setting') }}</a>
+      <a v-else-if="p.remove" :href="url('/nodes/' + p.remove.id + '/remove')">{{ t('problem.remove', {node: p.remove.name}) }}</a>
       <a v-else-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
       <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>

@@ -1,0 +1,62 @@
+"""The only voter is gone: the owner recovers the cluster with `node rm`, and a stranger can't."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from tests.integration.files.steps import ask, download, task_when, user_files
+from tests.support import locked, nodes
+from tests.support.cli import ariacluster, launch
+from tests.support.processes import until
+from tests.support.servers import origin
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.own_access]
+
+
+async def test_rm_recovers_the_cluster_and_ends_a_waiting_watch(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as web:
+        nas = await cluster.leader()
+        [laptop] = [node for node in cluster.nodes if node is not nas]
+        url = f"http://{laptop.address}"
+        lost = await download(nas, web.url("/bytes/10/lost"), deliver_to=nas.name)
+        await task_when(laptop, lost, lambda task: task["status"] == "completed", "the laptop knows the download")
+        await nas.kill()
+        watch = await launch("add", "--watch", "--deliver-to", nas.name, web.url("/bytes/10/new"), url=url)
+        assert watch.stdout is not None
+        while b"delivering" not in await asyncio.wait_for(watch.stdout.readuntil(), 60):
+            pass
+
+        ran = await ariacluster("node", "rm", nas.name, "--deliver-to", laptop.name, "--yes", url=url)
+        assert ran.code == 0 and "recovered" in ran.err and "only copy of lost" in ran.err, ran
+        output = await asyncio.wait_for(watch.communicate(), 60)
+        assert watch.returncode == 0, output
+        assert (await ask(laptop, "GET", f"/tasks/{lost['id']}"))["node_name"] == nas.name
+        await ask(laptop, "POST", f"/tasks/{lost['id']}/retry")
+        await task_when(laptop, lost, lambda task: task["status"] == "completed", "it is downloaded again")
+        assert user_files(laptop.downloads).keys() == {"lost", "new"}
+
+
+async def test_stranger_cannot_recover_a_laptop_that_has_slept_through_the_lock(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster:
+        nas = await cluster.leader()
+        [laptop] = [node for node in cluster.nodes if node is not nas]
+        await laptop.stop()
+        (password := tmp_path / "password").write_text(locked.PASSWORD)
+        ran = await ariacluster(
+            "cluster", "lock", "--yes", "--password-file", str(password), url=f"http://{nas.address}"
+        )
+        assert ran.code == 0, ran
+        await nas.kill()
+        await laptop.start("--no-mdns")
+        await until(lambda: (laptop.data / "running.json").exists(), "it serves", timeout=30)
+
+        async def works_alone() -> bool:
+            return bool((await laptop.get("/cluster"))[1]["standalone"])
+
+        await until(works_alone, "the laptop works on its own", timeout=30)
+        before = await ask(laptop, "GET", "/cluster")
+        assert before["mode"] == "open"
+        status, body = await laptop.post("/cluster/recover", {"confirm": before["id"]})
+        assert status == 403 and f"on {laptop.name}" in body["detail"]
+        assert (await ask(laptop, "GET", "/cluster"))["id"] == before["id"]
