@@ -310,7 +310,7 @@ class Steps:
     def expel(self) -> None:
         """Remove a running node, which joins again at its next start."""
         machine = self._victim().machine
-        self._ask(f"removes {machine.name}", lambda node: node.node_actions.remove(machine.id, force=True))
+        self._ask(f"removes {machine.name}", lambda node: node.node_removal.remove(machine.id, force=True))
         self._for_a_while(f"{machine.name} is not restarted", machine.restart)
 
     def drain(self) -> None:
@@ -418,7 +418,7 @@ class Steps:
             while node_id in self._cluster.truth.members:
                 await asyncio.sleep(self._rng.uniform(0, 5))
                 with suppress(AriaClusterError, IndexError):
-                    await answered(node := self._node(), node.node_actions.remove(node_id, force=True))
+                    await answered(node := self._node(), node.node_removal.remove(node_id, force=True))
 
         if remove:
             self._requests.append(asyncio.create_task(unregister()))

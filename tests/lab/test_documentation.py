@@ -353,7 +353,8 @@ async def test_security_guide(home: Home) -> None:
 @pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
 async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
     """The Pi stands in for the laptop, and the workstation for the new NAS."""
-    remove, invite, *rest = commands_of("docs/replace-a-machine.md")
+    page = "docs/replace-a-machine.md"
+    remove, invite, *rest = commands_of(page)
     hosts = (home.nas, home.pi, home.pi, home.workstation, home.workstation)
     old_node, laptop_node, laptop, new_node, new_nas = shells = [await home.terminal(host) for host in hosts]
     for shell in shells:
@@ -361,16 +362,22 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
     for shell, machine in ((old_node, "server"), (laptop_node, "laptop")):
         shell.enter(f"ariacluster up --machine {machine}")
         await shell.shows("is ready")
+    await laptop.run("ariacluster settings set deliver_to=nas")
     if is_locked:
         await _run(laptop, "ariacluster cluster lock")
-    await laptop.run("ariacluster settings set deliver_to=nas")
-    await laptop.run("ariacluster add --watch --node nas https://example.org/lost.bin")
+    await laptop.run("ariacluster add --watch https://example.org/holiday.mkv")
+
+    async def is_only_on_nas() -> bool:
+        return [place["node"]["name"] for place in (await home.pi.get("/tasks"))[0]["locations"]] == ["nas"]
+
+    await home.lab.until(is_only_on_nas, "only the NAS has the file", within=30)
     await home.lab.cut(home.nas)
     await laptop.run("ariacluster add https://example.org/waiting.bin")
     assert f"`{remove}`" in await laptop.run("ariacluster status")
 
     laptop.enter(remove)
-    await laptop.shows(r"only copy of lost.bin[^$]*3  Wait for a new machine[^$]*Your choice")
+    await laptop.shows("Your choice")
+    assert missing_lines(outputs_of(page)[remove], laptop.output) == [], laptop.output
     laptop.answer("3")
     assert f"`{rest[-1]}`" in await laptop.ends(0)
     new_node.enter("ariacluster up --name nas")
@@ -383,7 +390,7 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 
     async def has_both_files() -> bool:
         folder = home.workstation.facts.files / "Downloads/aria-cluster"
-        return {file.name for file in folder.glob("*.bin")} == {"lost.bin", "waiting.bin"}
+        return (folder / "holiday.mkv").exists() and (folder / "waiting.bin").exists()
 
     await home.lab.until(has_both_files, "the new NAS has the waiting file and the lost one", within=60)
 

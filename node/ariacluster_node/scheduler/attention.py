@@ -165,12 +165,17 @@ def advice_for(task: Task, trouble: Trouble) -> str:
 def setting_problems(state: ClusterState) -> list[str]:
     """Return a message for each setting that sends files to a node or a tag that doesn't exist."""
     settings, members = state.settings, state.members.values()
+    rules = parse_rules(settings.delivery_rules)
+    names = {reference: node.name for node in state.removed_members.values() for reference in node.references}
+    wanted = [settings.deliver_to, *(rule.deliver_to for rule in rules)]
+    if removed := next((names[one] for one in wanted if one in names and not targets(one, members)), None):
+        # One command mends all settings and downloads that name a removed node.
+        return [message("attention.removed_target", node=removed, name=shlex.quote(removed))]
     problems = []
     if settings.deliver_to and not targets(settings.deliver_to, members):
         problems.append(message("attention.deliver_to", node=settings.deliver_to))
-    rules = parse_rules(settings.delivery_rules)
     if broken := [rule for rule in rules if rule.deliver_to and not targets(rule.deliver_to, members)]:
-        kept = [f"{rule.key}={rule.value}: {rule.deliver_to or rule.copies}" for rule in rules if rule not in broken]
+        kept = [str(rule) for rule in rules if rule not in broken]
         missing = sorted({str(rule.deliver_to) for rule in broken})
         problems.append(message("attention.delivery_rules", nodes=missing, value=shlex.quote(", ".join(kept))))
     return problems

@@ -684,14 +684,23 @@ TaskCommand = (
 
 MemberCommand = (
     Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
-    | SetFolder | ImportRemovedMember
+    | SetFolder
 )  # fmt: skip
 """Commands about the members."""
 
 AccessCommand = SetLock | Invite | Admit | SetRemoving
 """Commands about who may use the cluster."""
 
-MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | ImportRemovals | RecordMerge | MergeInto
+MergeCommand = (
+    ImportCluster
+    | ImportHistory
+    | ImportUsage
+    | ImportTask
+    | ImportRemovals
+    | ImportRemovedMember
+    | RecordMerge
+    | MergeInto
+)
 """Commands that merge clusters."""
 
 CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDelivery

@@ -1,8 +1,10 @@
 """The only voter is gone: the owner recovers the cluster with `node rm`, and a stranger can't."""
 
 import asyncio
+import contextlib
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from tests.integration.files.steps import ask, download, task_when, user_files
@@ -49,10 +51,11 @@ async def test_stranger_cannot_recover_a_laptop_that_has_slept_through_the_lock(
         assert ran.code == 0, ran
         await nas.kill()
         await laptop.start("--no-mdns")
-        await until(lambda: (laptop.data / "running.json").exists(), "it serves", timeout=30)
 
         async def works_alone() -> bool:
-            return bool((await laptop.get("/cluster"))[1]["standalone"])
+            with contextlib.suppress(aiohttp.ClientError):
+                return bool((await laptop.get("/cluster"))[1].get("standalone"))
+            return False
 
         await until(works_alone, "the laptop works on its own", timeout=30)
         before = await ask(laptop, "GET", "/cluster")
