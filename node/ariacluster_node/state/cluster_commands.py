@@ -337,7 +337,7 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
 
 def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
-    if member.id in state.removed_members:
+    if member.id in state.removed_members and command.source in state.merged_clusters:
         return None  # A node that follows a recovery late must not bring back one that was removed since.
     if known is None:
         if state.lock and (not command.recovers or command.source in state.merged_clusters):

@@ -100,7 +100,6 @@ class Witness:
         self.state = state
         self.log: list[Proposal] = []
         self._members = dict(state.members)
-        self._removed_members = set(state.removed_members)
         self._policy = state.settings
         self._holds = dict(state.holds)
         self._latest = state.latest_submit_at
@@ -257,8 +256,6 @@ class Witness:
         if isinstance(command, Register | ImportMember):
             assert outcome is None
             new, known = command.member, members.get(command.member.id)
-            if known is None and isinstance(command, ImportMember) and new.id in self._removed_members:
-                return
             if known is None:
                 members[new.id] = msgspec.structs.replace(new, joined_at=at)
             elif isinstance(command, Register):  # keeps the fields that the cluster manages
@@ -281,7 +278,6 @@ class Witness:
             return
         if isinstance(command, Unregister):
             del members[command.node]  # its tasks are unchanged until the scheduler releases them
-            self._removed_members.add(command.node)
         else:
             members[command.node] = _noted(command, member)
 

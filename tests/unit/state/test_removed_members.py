@@ -189,6 +189,7 @@ def test_removed_node_keeps_its_name_in_a_snapshot_and_in_a_recovered_cluster() 
 
 def test_node_that_follows_a_recovery_brings_no_removed_one_back() -> None:
     cluster, outdated = with_nas(), with_nas()
+    cluster.apply(c.RecordMerge("old"))
     remove(cluster, "n", "b")
     cluster.apply(*export_commands(outdated.state, "old", recovered=True))
     assert "n" not in cluster.state.members

@@ -193,6 +193,8 @@ async def test_status_names_settings_with_a_missing_target(home: Home) -> None:
     await home.commit(UpdateSettings(settings))
     assert attention.setting_problems(home.node.replica.state) == []
     await home.commit(Unregister(NAS))
+    assert "`ariacluster node rm nas`" in " ".join(home.services.cluster_status.status().problems)
+    await home.commit(UpdateSettings(ClusterSettings(deliver_to="nobody", delivery_rules=settings.delivery_rules)))
     problems = " ".join(home.services.cluster_status.status().problems)
     assert "`ariacluster settings set deliver_to=`" in problems
     assert "`ariacluster settings set delivery_rules='kind=backup: 2'`" in problems
