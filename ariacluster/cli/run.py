@@ -8,6 +8,7 @@ import threading
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import cache
 
 import typer
 
@@ -16,6 +17,7 @@ from ariacluster.cli.output import Output, exit_code
 from ariacluster.client.address import URL_VARIABLE, configured_token, configured_url, is_node, local_url
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.messages import to_text
 
 SIGNALS = {signal.SIGINT: ExitCode.INTERRUPTED, signal.SIGTERM: ExitCode.TERMINATED}
 
@@ -105,7 +107,10 @@ async def connect(url_option: str | None, output: Output, *, sends_password: boo
     """
     token = configured_token(os.environ)
     url = await _find_url(url_option, output, sends_secret=sends_password or bool(token))
-    async with NodeClient(url, client=f"cli@{socket.gethostname()}", token=token, as_owner=True) as client:
+    # A long list takes several requests, and one warning is enough.
+    warn_once = cache(lambda: output.say(to_text("auth.exposed_secret"), style="yellow"))
+    name = f"cli@{socket.gethostname()}"
+    async with NodeClient(url, client=name, token=token, as_owner=True, on_exposed_secret=warn_once) as client:
         yield client
 
 

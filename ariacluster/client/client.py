@@ -2,7 +2,7 @@
 
 import copy
 import os
-from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -108,13 +108,18 @@ class NodeClient:
         token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
+        on_exposed_secret: Callable[[], None] | None = None,
     ) -> None:
         """`client`: name shown in the history, e.g. `cli@laptop`. `token`: a token or session for a locked cluster.
 
         `as_owner`: a node of this user on this machine gets its owner token, so it needs no other, and may download new
-        tasks from this machine. Never for a program that takes links from others."""
+        tasks from this machine. Never for a program that takes links from others.
+
+        `on_exposed_secret` is called after a request has stored a cookie, login or token in an open cluster."""
         self.url = url
-        self._transport = Transport(url, deadline, client, token=token, as_owner=as_owner, quota=quota)
+        self._transport = Transport(
+            url, deadline, client, token=token, as_owner=as_owner, quota=quota, on_exposed_secret=on_exposed_secret
+        )
 
     async def __aenter__(self) -> Self:
         await self._transport.__aenter__()

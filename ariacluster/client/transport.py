@@ -137,6 +137,7 @@ class Transport:
         token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
+        on_exposed_secret: Callable[[], None] | None = None,
     ) -> None:
         self.url = url
         self.deadline = deadline
@@ -147,6 +148,7 @@ class Transport:
         self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
+        self._on_exposed_secret = on_exposed_secret
         self._tls: ssl.SSLContext | None = None
         self._connected_once = False
 
@@ -262,6 +264,8 @@ class Transport:
             try:
                 async with self._open(method, target, headers or {}, body) as response:
                     self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
+                    if self._on_exposed_secret and response.headers.get(routes.EXPOSED_SECRET.lower()):
+                        self._on_exposed_secret()
                     return await _read_all(response)
             finally:
                 if watch:

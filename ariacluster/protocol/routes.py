@@ -106,6 +106,9 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 STALE = "X-AriaCluster-Stale"
 """`true` in responses from the node's copy of the state while it has no leader, so that the data may be outdated."""
 
+EXPOSED_SECRET = "X-AriaCluster-Exposed-Secret"
+"""`true` in the response to a request that has stored a cookie, login or token in an open cluster that others can join."""
+
 CLIENT = "X-AriaCluster-Client"
 """Name of the client, such as `web` or `cli@laptop`. The history shows it with its address."""
 

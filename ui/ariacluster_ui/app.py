@@ -23,7 +23,7 @@ from ariacluster.protocol.quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, t, translate
-from ariacluster_ui.layout import Layout
+from ariacluster_ui.layout import Layout, warn_of_exposed_secret
 from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.logins import LoginMiddleware, Logins
 from ariacluster_ui.pages.task_list import add_preview
@@ -248,6 +248,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)
+    store.on_exposed_secret = warn_of_exposed_secret
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()
     app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request

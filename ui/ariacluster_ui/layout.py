@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from nicegui import background_tasks
+from nicegui import background_tasks, ui
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden
 from ariacluster.domain.settings import SlowMode
@@ -20,6 +20,21 @@ from ariacluster_ui.push import Tab, to_javascript
 from ariacluster_ui.store import Store
 
 Undo = Callable[[], Awaitable[object]]
+
+WARNING_S = 20
+"""Time for which a toast stays that asks the user to decide something."""
+
+
+def warn_of_exposed_secret() -> None:
+    """Tell the user of the current tab who can read the secret that they have just entered, and offer the lock."""
+    toast = {
+        "id": "exposed-secret",
+        "text": t("account.exposed_secret"),
+        "seconds": WARNING_S,
+        "link": {"path": "/lock", "label": t("account.lock")},
+    }
+    if not ui.context.client.is_deleted:
+        ui.context.client.run_javascript(f"ariacluster.showToast({to_javascript(toast)})")
 
 
 class Layout:

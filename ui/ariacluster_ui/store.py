@@ -94,7 +94,11 @@ class Store:
         self.url = url
         self._request_quota = Quota(*quotas.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
-        self._visitor_client = NodeClient(url, client="web", quota=self._count_request)
+        self.on_exposed_secret: Callable[[], None] = lambda: None
+        """Called in a visitor's event after it has stored a cookie, login or token in an open cluster."""
+        self._visitor_client = NodeClient(
+            url, client="web", quota=self._count_request, on_exposed_secret=lambda: self.on_exposed_secret()
+        )
         # A client retries for longer once it has reached its node, so each visitor keeps theirs.
         self._with_token: Callable[[str], NodeClient] = lru_cache(self._visitor_client.with_token)
         self._own_client = NodeClient(url, client="web", token=token, quota=self._count_request)

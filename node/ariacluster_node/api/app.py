@@ -51,7 +51,13 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
             client_limits.release_body(request)
 
     app = web.Application(
-        middlewares=[error_middleware, guard_middleware, authorization.authorization_middleware, catch_up_middleware],
+        middlewares=[
+            error_middleware,
+            guard_middleware,
+            authorization.authorization_middleware,
+            lock.exposed_secret_middleware,
+            catch_up_middleware,
+        ],
         client_max_size=MAX_BODY_BYTES,
     )
     app[SERVICES] = services

@@ -1,9 +1,10 @@
 """Handlers for the lock, the password, logins and tokens."""
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import Conflict, Forbidden, NotFound, TooManyGuesses, Unauthorized
-from ariacluster.protocol import access
+from ariacluster.protocol import access, allowed_networks
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.resources import NamedId
 from ariacluster.time_zones import to_datetime
@@ -14,6 +15,7 @@ from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import ID, Parameter, Routes
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.lock.service import LockService
+from ariacluster_node.state.credential_encryption import TRACKER, SecretTracker
 
 routes = Routes()
 
@@ -181,6 +183,24 @@ async def confirm(request: web.Request) -> web.Response:
     require_member(request)
     await request.app[SERVICES].lock.confirm()
     return json_response({"message": "confirmed"})
+
+
+@web.middleware
+async def exposed_secret_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Tell a client that it has just stored a secret which anybody on the network can get; see `paths.EXPOSED_SECRET`."""
+    node = request.app[SERVICES].local_node
+    may_store = request.method in ("POST", "PUT", "PATCH") and request.path != paths.GROUPS_PREVIEW
+    if not may_store or node.lock or allowed_networks.contains(allowed_networks.LOCALHOST, node.member.address):
+        return await handler(request)
+    tracker = SecretTracker()
+    before = TRACKER.set(tracker)
+    try:
+        response = await handler(request)
+    finally:
+        TRACKER.reset(before)
+    if tracker.has_new_secret and not response.prepared:
+        response.headers[paths.EXPOSED_SECRET] = "true"
+    return response
 
 
 async def _lock_service(request: web.Request) -> LockService:

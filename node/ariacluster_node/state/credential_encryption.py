@@ -7,6 +7,7 @@ reveal them. Encryption is deterministic, so that a repeated submission is recog
 import base64
 import binascii
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import lru_cache
 
 import msgspec
@@ -27,6 +28,18 @@ KEY_BYTES = 64
 """AES-256 twice: one half authenticates, the other encrypts."""
 
 PURPOSE = b"ariacluster secrets of tasks 1"
+
+
+class SecretTracker:
+    """Finds out whether a request brings a secret: it encrypts one that it has not decrypted before, as an edit does."""
+
+    def __init__(self) -> None:
+        self.decrypted: set[str] = set()
+        self.has_new_secret = False
+
+
+TRACKER: ContextVar[SecretTracker | None] = ContextVar("secret_tracker", default=None)
+"""The tracker of the current API request, if it has one."""
 
 
 class CredentialStore:
@@ -100,6 +113,8 @@ def _reencrypt_secret(old: bytes, new: bytes, secret: str) -> str:
 
 
 def _encrypt_secret(key: bytes, secret: str) -> str:
+    if (tracker := TRACKER.get()) and secret not in tracker.decrypted:
+        tracker.has_new_secret = True
     return credential_detection.MARK + encrypt_text(key, secret)
 
 
@@ -107,9 +122,12 @@ def _decrypt_secret(key: bytes, secret: str) -> str:
     if not credential_detection.is_encrypted(secret):  # it was stored before it counted as a secret
         return secret
     try:
-        return decrypt_text(key, secret.removeprefix(credential_detection.MARK))
+        text = decrypt_text(key, secret.removeprefix(credential_detection.MARK))
     except Unavailable:
         raise InvalidInput("input.foreign_secret") from None
+    if tracker := TRACKER.get():
+        tracker.decrypted.add(text)
+    return text
 
 
 def encrypt_text(key: bytes, text: str) -> str:

@@ -173,3 +173,22 @@ async def test_node_with_a_password_never_serves_its_open_cluster(
     assert node.replica.state.settings == ClusterSettings()
     with pytest.raises(Conflict, match="alpha"):
         await stranger.with_token((await stranger.login(PASSWORD)).session).unlock()
+
+
+async def test_user_is_told_once_who_can_read_a_new_secret(run: Run, api: ServedApi, owner: NodeClient) -> None:
+    async def warnings(*arguments: str) -> int:
+        ran = await run(*arguments)
+        assert ran.code == 0 and "anybody" not in ran.out
+        return ran.err.count("anybody on your network")
+
+    cookie, node = ("--header", "Cookie: a=b"), api.node.local_node
+    node.member = replace(node.member, address="127.0.0.1")
+    assert await warnings("add", f"{LINK}0", *cookie) == 0
+    node.member = replace(node.member, address="192.168.1.2")
+    assert await warnings("add", f"{LINK}1") == 0
+    assert await warnings("-o", "json", "add", f"{LINK}2", "http://ada:word@origin.example/3", *cookie) == 1
+    task_id = list(api.node.replica.state.tasks)[-1]
+    assert await warnings("task", "edit", task_id, "--priority", "high") == 0
+    assert await warnings("task", "edit", task_id, "--header", "Cookie: c=d") == 1
+    assert await warnings("settings", "set", "notify=https://hook.example/secret") == 1
+    assert await warnings("settings", "set", "slots=2") == 0

@@ -238,7 +238,8 @@ export async function logOut() {
 
 let toastCount = 0;
 
-// {text, tone, seconds, id, action}: with an `action`, the toast has a button with that label.
+// {text, tone, seconds, id, action, link}: with an `action`, the toast has a button with that label. With a `link`
+// ({path, label}), it has one that opens this page.
 export function showToast(options) {
   toastCount += 1;
   const toast = { tone: "plain", id: `toast-${toastCount}`, seconds: options.action ? 8 : 5, ...options };

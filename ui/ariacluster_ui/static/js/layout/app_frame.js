@@ -70,6 +70,7 @@ export default {
     logOut,
     setTheme,
     dismissToast,
+    openLink: (toast) => location.assign(url(toast.link.path)),
     reportVisibility() {
       this.$emit("visible", !document.hidden);
     },
@@ -171,6 +172,7 @@ export default {
       <div v-for="toast in state.toasts" :key="toast.id" :class="'ac-toast ac-toast-' + toast.tone">
         <Icon v-if="toast.tone === 'error'" name="circle-alert"/><Icon v-else-if="toast.tone === 'ok'" name="check"/>
         <span>{{ toast.text }}</span>
+        <button v-if="toast.link" type="button" @click="openLink(toast)">{{ toast.link.label }}</button>
         <button v-if="toast.action" type="button" @click="undo(toast)">{{ toast.action }}</button>
         <button v-else type="button" class="ac-toast-x" :aria-label="t('close')" @click="dismissToast(toast.id)"><Icon name="x"/></button>
       </div>
