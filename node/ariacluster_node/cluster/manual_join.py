@@ -15,7 +15,7 @@ from ariacluster.domain.errors import (
     NotReady,
 )
 from ariacluster.domain.member import host_port
-from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.settings import ClusterSettings, needs_owner
 from ariacluster.messages import message, split, to_text
 from ariacluster.node_settings import parse_join_target
 from ariacluster.protocol.joining import JoinResource
@@ -205,6 +205,8 @@ class ManualJoin:
         if changed := state.settings.changed_fields(ClusterSettings()):
             text = "join.settings_lost" if other.locked else "join.settings_combined"
             sentences.append(message(text, names=changed, node=other.node_name))
+        if not other.locked and (lost := list(filter(needs_owner, changed))):
+            sentences.append(message("join.settings_lost", names=lost, node=other.node_name))
         if is_locked:
             sentences.append(message("join.password_lost", node=other.node_name))
         return sentences

@@ -9,12 +9,12 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import redact_url
+from ariacluster.credential_detection import has_same_route, redact_url
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import DEFAULT_NAME, numbered, to_file_name
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import name_of_url
+from ariacluster.domain.task import TaskSpec, name_of_url
 from ariacluster.messages import message
 from ariacluster.protocol import input_file
 from ariacluster.protocol.requests import TaskCreate
@@ -138,6 +138,8 @@ class ListPlanner:
 
     def _repeated(self, file: KnownFile, entry: Entry, requested: Entry) -> Entry:
         """Count a link that the list has already, and return its next entry."""
+        if self.plan.is_suspect and not has_same_route(_request_of(entry), _request_of(requested)):
+            raise InvalidInput("group.anonymous_route", id=self.plan.id, field="options")
         self.plan.select(entry)
         if entry.is_dropped:
             self.plan.count_new(entry)
@@ -151,6 +153,10 @@ class ListPlanner:
         if requested.checksum and not file.may_exist:
             entry = replace(entry, checksum=requested.checksum)
         return replace(entry, is_dropped=False)
+
+
+def _request_of(entry: Entry) -> TaskSpec:
+    return TaskSpec(urls=(entry.url,), headers=entry.headers, options=entry.options)
 
 
 def _pop_link(links: _Links, entry: Entry) -> _Link | None:

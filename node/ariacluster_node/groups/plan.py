@@ -170,6 +170,8 @@ class Plan:
     """The edit that a known group gets."""
     login: str = ""
     """A new one for the link of a known group."""
+    is_suspect: bool = False
+    """The known group is anonymous and the cluster is locked, so a stranger may have chosen its proxy."""
     replaces: bool = False
     """Changed files are downloaded again."""
     local_servers: tuple[str, ...] = ()

@@ -180,7 +180,8 @@ class Groups:
         # The user may not even know of the group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, field="options")
-        if known.is_anonymous and self.replica.state.lock and not has_same_route(requested, plan.spec):
+        plan.is_suspect = known.is_anonymous and self.replica.state.lock is not None
+        if plan.is_suspect and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.anonymous_route", id=known.id, field="options")
         self._absorb_twins(plan, known)
         added = Selection(tuple(request.include), tuple(request.exclude))

@@ -147,7 +147,8 @@ def _with_unauthorized_edits(
     own = _with_listing(own, group) if group else own
     # Canceling would delete the partial files of other nodes, so the task is only paused.
     task = _merged(replace(change, task=own, has_run_control=False), own, cluster, me)
-    if known.state in FINAL and (task.spec, task.state) == (known.spec, known.state):
+    has_run_here = own.attempt != change.base.attempt
+    if known.state in FINAL and not has_run_here and (task.spec, task.state) == (known.spec, known.state):
         return known
     task = replace(task, is_anonymous=known.is_anonymous or task.spec != known.spec)
     return paused_for_review(cluster, task, max(own.updated_at, known.updated_at))

@@ -369,6 +369,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
     is_paused = command.paused or task.state is TaskState.PAUSED
+    pause_reason = task.reason if task.state is TaskState.PAUSED else ""
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
     folders = folders_of(state.members)
     task = keepers.with_heirs(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
@@ -377,7 +378,7 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
             task = keepers.with_keepers(task, keeping_folders(twin, folders))
             state.drop(twin)
     _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders)), at)
-    return _pause(state, state.tasks[task.id], Pause(task.id), at) if is_paused else None
+    return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
 
 
 def _is_same_group(old: TaskSpec, new: TaskSpec) -> bool:

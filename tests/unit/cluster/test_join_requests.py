@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import ConfigError, Conflict, Forbidden
+from ariacluster.domain.errors import ConfigError, Conflict, Forbidden, NotReady
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster.join_requests import INVITATION_MS
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S
@@ -159,6 +159,13 @@ async def test_first_start_with_password_is_never_open(world: World) -> None:
         await SiteNode(world.site, "o", join_secret=SECRET).bootstrap.request_join(first.api_address)
     with pytest.raises(Forbidden, match="another join secret"):
         await admit(first, "x", secret="t" * 32)
+
+
+async def test_node_with_a_password_admits_nobody_before_it_has_locked_its_cluster(world: World) -> None:
+    node = await world.node("g", GROWN)
+    node.local_node.own_lock = create_lock(None)
+    with pytest.raises(NotReady):
+        await admit(node, "x")
 
 
 async def test_replayed_log_does_not_open_a_restarted_node(world: World, locked: SiteNode) -> None:

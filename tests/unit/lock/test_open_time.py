@@ -8,9 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict, Duplicate, Forbidden, Unauthorized
+from ariacluster.domain.errors import Conflict, Duplicate, Forbidden, InvalidInput, Unauthorized
 from ariacluster.domain.settings import SETTINGS, ClusterSettings
-from ariacluster.protocol.requests import SettingsPatch, TaskCreate
+from ariacluster.protocol.groups import GroupCreate
+from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.commands import ImportCluster, Unregister
@@ -156,6 +157,20 @@ async def test_download_from_a_strangers_mirror_does_not_stand_in_for_a_later_on
     await admin.submit(TaskCreate(url=LINK))
     with pytest.raises(Duplicate):
         await admin.submit(TaskCreate(url=LINK))
+
+
+@pytest.mark.parametrize("is_for_whole_group", [False, True])
+async def test_group_with_a_strangers_proxy_does_not_stand_in_for_a_later_one(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient, is_for_whole_group: bool
+) -> None:
+    options = {"all-proxy": PROXY}
+    defaults = TaskCreate() if is_for_whole_group else TaskCreate(options=options)
+    added = await stranger.add_group(GroupCreate(name="films", text=LINK, defaults=defaults))
+    if is_for_whole_group:
+        await stranger.edit(added.task.id, TaskPatch(options=options))
+    await lock(owner)
+    with pytest.raises(InvalidInput, match="before the lock"):
+        await owner.with_token(api.node.services.owner_token).add_group(GroupCreate(name="films", text=LINK))
 
 
 async def test_node_with_a_password_never_serves_its_open_cluster(

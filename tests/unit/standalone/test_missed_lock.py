@@ -129,6 +129,24 @@ def test_sync_of_a_stranger_arrives_paused_and_keeps_the_keepers(is_downloaded: 
     assert_waits_for_review(cluster)
 
 
+def test_group_keeps_the_reason_for_its_pause_through_a_sync() -> None:
+    laptop = Laptop(cluster := settled())
+    laptop.apply(sync(laptop.task), credential=ANONYMOUS)
+    laptop.hand_over()
+    assert cluster.apply(sync(cluster.task, listed_at=3)) == [None]
+    assert_waits_for_review(cluster)
+
+
+def test_stranger_does_not_hide_a_run_by_undoing_his_edit() -> None:
+    laptop = Laptop(cluster := settled())
+    laptop.apply(edit(laptop.task, options={"all-proxy": "http://thief"}), credential=ANONYMOUS)
+    laptop.apply(sync(laptop.task, listed_at=1), c.Assign("t", 2, "a", ""), credential=ANONYMOUS)
+    laptop.apply(completion(laptop.task))
+    laptop.apply(edit(laptop.task, options={}), credential=ANONYMOUS)
+    laptop.hand_over()
+    assert_waits_for_review(cluster)
+
+
 def test_proxy_of_a_stranger_pauses_a_completed_group() -> None:
     laptop = Laptop(cluster := settled())
     laptop.apply(edit(laptop.task, options={"all-proxy": "http://thief"}), credential=ANONYMOUS)
