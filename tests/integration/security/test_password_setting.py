@@ -24,7 +24,7 @@ async def test_password_locks_a_cluster_that_exists_already(tmp_path: Path) -> N
 
         async def has_reset_settings() -> bool:
             _, settings = await node.call("GET", routes.SETTINGS, headers={"Authorization": f"Bearer {node.token}"})
-            return settings.get("path_aliases") == ""
+            return bool(settings.get("path_aliases") == "")
 
         await node.process.wait_until(has_reset_settings, "the cluster is locked", timeout=20)
         assert (await node.call("POST", routes.LOGIN, {"password": PASSWORD}))[0] == 200

@@ -31,6 +31,7 @@ curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
 - **Reads** include all confirmed writes, whichever node you ask: you can add a task on one node and pause it on another
   right away. If a node can't guarantee that within half a second, it answers with `X-AriaCluster-Stale: true`. With
   `fresh=true` it returns an error instead; with `fresh=false` it doesn't wait.
+- **Secrets.** A request that stores a cookie, login or token in an open cluster gets `X-AriaCluster-Exposed-Secret: true`.
 - **Errors** are problem documents (RFC 9457): `code` for programs, `detail` for people, and `field` if one is invalid.
 - **Texts** such as `detail` and `reason` are in English. `reason_code` has their key in the
   language files (`ariacluster/lang`), and
