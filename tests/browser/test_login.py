@@ -100,6 +100,59 @@ async def create_and_revoke_token(owner: Watched, node: Node) -> None:
 
 
 @pytest.mark.slow
+async def test_owner_joins_a_locked_cluster_and_lands_on_its_login(node: Node, tmp_path: Path) -> None:
+    laptop = Node("laptop", tmp_path, "test-login")
+    laptop.ui_port = ports.free_port()
+    await laptop.start("--no-mdns")
+    try:
+        await laptop.ready()
+        await laptop.post("/tasks", {"url": "http://198.51.100.7/film.mkv", "paused": True})
+        async with NodeClient(f"http://{node.address}", as_owner=True) as nas:
+            await nas.lock(FIRST, (await nas.lock_plan()).confirm)
+            invitation = await nas.invite()
+        async with chromium() as browser, visiting(browser, f"http://127.0.0.1:{laptop.ui_port}") as tab:
+            page = await tab.open("/nodes")
+            await click(page, "Join a cluster")
+            await shows(tab, "This needs the owner")
+            await open_link(page, laptop)
+            await page.get_by_role("link", name="Nodes").first.click()
+            await click(page, "Join a cluster")
+            await page.get_by_label("Machine or invitation").fill(node.address)
+            await click(page, "Join")
+            await expect(page.get_by_role("alert")).to_contain_text("invitation")
+            await page.get_by_label("Machine or invitation").fill(invitation.command)
+            await click(page, "Join")
+            await expect(page.get_by_role("dialog")).to_contain_text("The download moves along")
+            await click(page, "Move and join")
+            await expect(page.get_by_role("heading", name="Log in")).to_be_visible(timeout=30_000)
+            await log_in(page, FIRST)
+            await expect(page.locator(".ac-cluster-status")).to_contain_text("All 2 nodes online")
+    finally:
+        await laptop.stop()
+
+
+@pytest.mark.slow
+async def test_node_outside_a_locked_cluster_says_why_and_takes_an_invitation(node: Node, tmp_path: Path) -> None:
+    async with NodeClient(f"http://{node.address}", as_owner=True) as nas:
+        await nas.lock(FIRST, (await nas.lock_plan()).confirm)
+        invitation = await nas.invite()
+    pi = Node("pi", tmp_path, "test-login")
+    pi.ui_port = ports.free_port()
+    await pi.start("--no-mdns", "--join", node.address)
+    try:
+        await pi.process.wait_for_text("not in a cluster yet", timeout=60)
+        async with chromium() as browser, visiting(browser, f"http://127.0.0.1:{pi.ui_port}") as tab:
+            await open_link(tab.page, pi)
+            await expect(tab.page.locator(".ac-empty").first).to_contain_text("needs an invitation")
+            await click(tab.page, "Join a cluster")
+            await tab.page.get_by_label("Machine or invitation").fill(invitation.command)
+            await click(tab.page, "Join")
+            await expect(tab.page.get_by_role("heading", name="Log in")).to_be_visible(timeout=30_000)
+    finally:
+        await pi.stop()
+
+
+@pytest.mark.slow
 async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
     url = f"http://127.0.0.1:{node.ui_port}"
     async with chromium() as browser, visiting(browser, url) as owner, visiting(browser, url, theme="dark") as other:

@@ -146,7 +146,7 @@ class Visitor:
 async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
     """Run the web app for `cluster` in this process."""
     with _simulation():
-        store = Store(cluster.url)
+        store = Store(cluster.url, token=cluster.api.node.services.owner_token)
         build_page = app.create_app(store, AccessPolicy(["test"])).build_page
         prepare_simulation()
         ui.run(build_page)

@@ -21,6 +21,7 @@ from ariacluster.protocol.allowed_networks import listens_on_loopback
 from ariacluster.protocol.https import HttpsProtocol, ServerCertificate
 from ariacluster.protocol.quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
+from ariacluster_ui.actions.join_dialog import open_join_dialog
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, t, translate
 from ariacluster_ui.layout import Layout, warn_of_exposed_secret
@@ -90,6 +91,7 @@ class WebApp:
         await add_preview(layout, prefix)
         layout.build()
         AddDialog(layout, self.uploads)
+        layout.on_join = functools.partial(open_join_dialog, layout)
         with ui.element("div").classes("ac-page").props("id=ac-content"):
             pages.Pages(layout)
 
@@ -118,6 +120,7 @@ class WebApp:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.store.run())
             group.create_task(self.store.follow_speeds())
+            group.create_task(self.store.follow_waiting())
             group.create_task(self.publisher.run())
             group.create_task(prune_clients())
 

@@ -49,6 +49,8 @@ class Layout:
         self._watching = False
         self.on_add: Callable[[], Any] = lambda: None
         """Called when the user wants to add downloads."""
+        self.on_join: Callable[[], Any] = lambda: None
+        """Called when the user wants to join another cluster."""
 
     def build(self) -> None:
         frame = AppFrame()
@@ -68,6 +70,7 @@ class Layout:
             background_tasks.create(self.watch_tasks(()), name="stop watching")
         header = PageHeader(title=title, topics=sorted(topics), showSpeed=speed, back=back, backText=back_text)
         header.on("add", lambda _: self.on_add())
+        header.on("join", lambda _: self.on_join())
         header.on("home", self._make_network_home)
         return header
 

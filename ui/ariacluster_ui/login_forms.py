@@ -54,6 +54,8 @@ class LoginForms:
                 # A second login would replace the cookie, and logging out would then miss the tabs of the first.
                 await self._logins.check(request)
                 return RedirectResponse(target, 303)
+            if not self._logins.has_cluster:
+                return render(request, "no_cluster", node=self._store.node_name)
             if request.method == "POST":
                 session = await self._store.login(form.get("password", ""))
                 return await self._with_cookie(request, session, RedirectResponse(target, 303))
@@ -147,7 +149,9 @@ class LoginForms:
             await self._logins.check(request)  # the cookie's name changes with the lock
         secure = _is_https(request)
         name = self._logins.cookie_name_for(request)
-        max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
+        max_age = None  # an owner's proof is so short-lived that a wrong clock on this machine would end it at once
+        if self._logins.is_locked and self._logins.has_cluster:
+            max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
         response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)
         return response
 

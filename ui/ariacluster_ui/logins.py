@@ -62,6 +62,8 @@ class Logins:
         """It is known after the first `check`."""
         self.is_locked = False
         """As of the last `check`."""
+        self.has_cluster = True
+        """A node with a join secret is locked while it waits for its cluster, but has no password yet."""
         store.on_access_change = self.recheck
 
     async def check(self, request: HTTPConnection) -> str:
@@ -73,6 +75,7 @@ class Logins:
             rechecks, given = self._rechecks, self._credential_of(request)
             access = await self._store.access(given)
             self.cookie_name, self.is_locked = _cookie_name(access), access.locked
+            self.has_cluster = bool(access.cluster_id)
             # The answer is outdated if a login has ended while we waited, or if we have read another cluster's cookie.
             if (rechecks, given) == (self._rechecks, self._credential_of(request)):
                 break

@@ -186,6 +186,7 @@ class Publisher:
             "age": store.age,
             "stale": store.stale,
             "url": store.url,
+            "waiting": cluster.waiting(store.waiting) if store.waiting and not store.connected else None,
         }
         if store.status is not None:
             summary |= cluster.summary(store.status, store.nodes)

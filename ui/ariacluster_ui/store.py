@@ -57,6 +57,8 @@ MAX_STREAM_DELAY_S = 3.0
 
 SPEEDS_INTERVAL_S = 2.0
 
+WAITING_INTERVAL_S = 1.0
+
 credential: ContextVar[str] = ContextVar("credential", default="")
 """The session or token of the visitor whose request or event is being handled. Tasks and timers that it starts inherit it.
 The node has confirmed that it may administer the cluster. It is empty in an open cluster, unless the visitor is an owner."""
@@ -116,6 +118,8 @@ class Store:
         self.error = ""
         self.last_event: float | None = None
         self.status: StatusResource | None = None
+        self.waiting: StatusResource | None = None
+        """The status of a node that has no cluster yet. Such a node sends no events."""
         self.stale = False
         self.nodes: dict[str, NodeResource] = {}
         self.tasks: dict[str, TaskResource] = {}
@@ -247,6 +251,21 @@ class Store:
                 async with asyncio.timeout(HISTORY_TIMEOUT_S):
                     self.speeds = await self._own_client.speeds()
             await asyncio.sleep(SPEEDS_INTERVAL_S)
+
+    async def follow_waiting(self) -> None:
+        """Keep `waiting` up to date until the node's first events have arrived."""
+        await self._clients_ready.wait()
+        while self.status is None:
+            try:
+                async with asyncio.timeout(HISTORY_TIMEOUT_S):
+                    status = await self._own_client.status()
+            except (AriaClusterError, TimeoutError):
+                self.waiting = None
+            else:
+                if not status.cluster.id:
+                    self.waiting = status
+            await asyncio.sleep(WAITING_INTERVAL_S)
+        self.waiting = None
 
     async def watch(self, owner: object, ids: Iterable[str]) -> None:
         """Keep these tasks up to date in `tasks` for `owner`, instead of the ones it watched before."""

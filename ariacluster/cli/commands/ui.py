@@ -42,7 +42,8 @@ async def ui(invocation: Invocation) -> None:
     output = invocation.output
     node_url, owner_token = await asyncio.to_thread(local_nodes.owner_access, locate(invocation.url_option, os.environ))
     link = await _create_link(node_url, owner_token or configured_token(os.environ))
-    opener = find_opener(os.environ) if output.for_people else None
+    # Any other server, such as another user's at the default port, could make us open a link of its choice.
+    opener = find_opener(os.environ) if owner_token and output.for_people else None
     bind = await asyncio.to_thread(_bind_address, node_url)
     url = reachable_url(link.url, bind, os.environ, opens_here=opener is not None)
     if not output.for_people:

@@ -82,6 +82,15 @@ async def test_node_on_loopback_needs_a_tunnel_over_ssh(
     assert not opened.exists()
 
 
+@pytest.mark.usefixtures("own_node")
+async def test_link_of_a_node_elsewhere_is_never_opened(
+    run: Run, api: ServedApi, opened: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ariacluster.client.local_nodes._running", dict)
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", api.node.services.owner_token)
+    assert ((await run("ui")).code, opened.exists()) == (0, False)
+
+
 async def test_another_user_learns_how_to_get_a_link(run: Run, opened: Path) -> None:
     ran = await run("ui")
     assert (ran.code, ran.out, opened.exists()) == (1, "", False)

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, get_args
 
+from nicegui import ui
+
 from ariacluster.protocol.access import Scope
 from ariacluster_ui.components import AccessSettings
 from ariacluster_ui.dialog import copy_field, open_dialog, radio_field, text_field
@@ -60,8 +62,14 @@ def require_owner(layout: Layout) -> bool:
     """
     if layout.tab.credential:
         return True
+
+    async def reload(_: object) -> None:
+        """The link opens in another tab. This one gets the owner's cookie only with a new request."""
+        ui.navigate.reload()
+
+    text = t("owner.text", node=layout.store.node_name)
     fields = [copy_field("command", t("add_machine.copy"), OWNER_COMMAND)]
-    open_dialog(t("owner.title"), t("owner.text", node=layout.store.node_name), fields=fields)
+    open_dialog(t("owner.title"), text, fields=fields, action=t("account.continue"), submit=reload)
     return False
 
 

@@ -21,6 +21,9 @@ MISSING_TARGETS = {"attention.deliver_to": "deliver_to", "attention.delivery_rul
 
 DISK_PROBLEMS = ("health.disk", "health.folder_full")
 
+JOIN_PROBLEMS = ("cluster.other", "join.")
+"""There is another cluster, or this node was removed from its own."""
+
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
     """Slots and disk space are those of the online nodes that download."""
@@ -56,6 +59,11 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
     }
 
 
+def waiting(status: StatusResource) -> dict[str, Any]:
+    """Return the name of a node that has no cluster yet, and its `reasons` as messages."""
+    return {"node": status.node.name, "reasons": [problem["text"] for problem in problems(status, {})]}
+
+
 def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[dict[str, Any]]:
     """Return the problems that need the user. The banner shows the first one, and the others on request.
 
@@ -63,6 +71,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     the part of it that is printed in bold, and `command` the part that the user can copy.
     `full_disk`: the id of the node, if it lacks space. `setting`: the name of a setting that is wrong.
     `remove`: id and name of a node without which there is no majority.
+    `join`: joining a cluster may solve it.
     """
     codes = chain(zip(status.problem_codes, status.problem_values, strict=False), repeat(("", Values())))
     found = [
@@ -80,7 +89,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
 def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
     """A problem that the node reports. Link to the node whose name it begins with."""
-    problem = {
+    problem: dict[str, Any] = {
         "tone": "warn",
         "icon": "triangle-alert",
         "text": message_or_text(code, values, text.replace("`", "")),
@@ -90,6 +99,8 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
         problem["command"] = command[1]
     if setting := MISSING_TARGETS.get(code):
         return problem | {"setting": setting}
+    if code.startswith(JOIN_PROBLEMS):
+        problem["join"] = True
     if code.startswith("cluster.offline"):
         problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes?show=offline"}
     matches = [node for node in nodes.values() if text.startswith(f"{node.name} ")]

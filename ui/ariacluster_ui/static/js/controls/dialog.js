@@ -26,6 +26,11 @@ export default {
       values: Object.fromEntries((this.fields || []).map((field) => [field.name, field.value ?? ""])),
     };
   },
+  computed: {
+    paragraphs() {
+      return this.text ? this.text.split("\n") : [];
+    },
+  },
   mounted() {
     this.previousFocus = document.activeElement;
     this.$refs.dialog.showModal();
@@ -58,7 +63,7 @@ export default {
   <form method="dialog" @submit.prevent="confirm()">
     <header><h2>{{ heading }}</h2><button type="button" class="ac-icon-button" :aria-label="t('close')" @click="cancel"><Icon name="x"/></button></header>
     <div class="ac-dialog-body" :class="fields.length > 4 && 'ac-two-columns'">
-      <p v-if="text">{{ text }}</p>
+      <p v-for="paragraph in paragraphs">{{ paragraph }}</p>
       <p v-for="warning in warnings" :key="warning" class="ac-warning">{{ warning }}</p>
       <template v-for="f in fields" :key="f.name">
         <fieldset v-if="f.type === 'radio'" class="ac-choices"><legend>{{ f.label }}</legend>

@@ -37,7 +37,7 @@ export const ConnectionMessage = {
     // What is wrong with the connection and how old the data is, or null.
     error() {
       if (!state.socketConnected) return { text: t("connection.server"), age: this.clock - state.disconnectedAt };
-      if (state.ready && !state.summary.connected)
+      if (state.ready && !state.summary.connected && !state.summary.waiting)
         return { text: t("connection.node"), age: state.summary.age ?? null };
       return null;
     },

@@ -20,7 +20,7 @@ let lastTopics = null;
 export default {
   components: { Copyable, Icon },
   props: { title: String, topics: Array, showSpeed: Boolean, back: String, backText: String },
-  emits: ["add", "home"],
+  emits: ["add", "home", "join"],
   data: () => ({ state, expanded: false }),
   computed: {
     summary: () => state.summary,
@@ -90,7 +90,8 @@ export default {
     <div>
       <a v-if="back" class="ac-back" :href="url(lastView(back))"><Icon name="chevron-left"/>{{ backText }}</a>
       <h1><bdi>{{ title }}</bdi></h1>
-      <p v-if="isLost" class="ac-cluster-status"><i class="ac-dot ac-dot-error"></i><span>{{ t('header.lost') }}</span></p>
+      <p v-if="summary.waiting" class="ac-cluster-status"><i class="ac-dot ac-dot-warn"></i><span>{{ t('header.no_cluster') }}</span></p>
+      <p v-else-if="isLost" class="ac-cluster-status"><i class="ac-dot ac-dot-error"></i><span>{{ t('header.lost') }}</span></p>
       <p v-else-if="summary.nodes_total !== undefined" class="ac-cluster-status">
         <i :class="'ac-dot ac-dot-' + tone"></i>
         <span>{{ nodeTexts.join(' · ') }}</span>
@@ -103,7 +104,7 @@ export default {
       <p v-else class="ac-cluster-status"><span>{{ state.ready ? t('header.waiting') : t('header.loading') }}</span></p>
     </div>
     <div class="ac-page-header-actions"><slot></slot>
-      <button class="ac-button ac-primary ac-add" type="button" @click="$emit('add')"><Icon name="plus"/>{{ t('add.title') }}<kbd>A</kbd></button>
+      <button v-if="!summary.waiting" class="ac-button ac-primary ac-add" type="button" @click="$emit('add')"><Icon name="plus"/>{{ t('add.title') }}<kbd>A</kbd></button>
     </div>
   </div>
   <div v-if="problemRows.length" :class="'ac-problems ac-problem-' + problemRows[0].tone" role="region" :aria-label="t('problem.label')">
@@ -114,10 +115,14 @@ export default {
       <a v-else-if="p.setting" :href="url('/settings?focus=' + p.setting)">{{ t('problem.setting') }}</a>
       <a v-else-if="p.remove" :href="url('/nodes/' + p.remove.id + '/remove')">{{ t('problem.remove', {node: p.remove.name}) }}</a>
       <a v-else-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
+      <button v-if="p.join" type="button" @click="$emit('join')">{{ t('join_dialog.title') }}</button>
       <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>
-  <div v-if="noData" class="ac-card ac-empty"><Icon name="unplug"/><b>{{ t('no_node.title') }}</b><p>{{ t('no_node.text') }}</p><code class="ac-code">ariacluster doctor</code><p>{{ translate(summary.error) }}</p></div>
+  <div v-if="summary.waiting" class="ac-card ac-empty"><Icon name="hourglass"/><b>{{ t('owner.no_cluster', {node: summary.waiting.node}) }}</b>
+    <p v-for="reason in summary.waiting.reasons" :key="reason">{{ translate(reason) }}</p>
+    <button type="button" class="ac-button ac-primary" @click="$emit('join')"><Icon name="merge"/>{{ t('join_dialog.title') }}</button></div>
+  <div v-else-if="noData" class="ac-card ac-empty"><Icon name="unplug"/><b>{{ t('no_node.title') }}</b><p>{{ t('no_node.text') }}</p><code class="ac-code">ariacluster doctor</code><p>{{ translate(summary.error) }}</p></div>
 </div>`,
 };

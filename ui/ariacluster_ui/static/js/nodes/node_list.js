@@ -20,7 +20,7 @@ const MAX_CARDS = 24; // with more nodes, the table is the default
 
 export default {
   components: { Icon, LoadBars, Menu, Slots, SpeedLine },
-  emits: ["action", "invite"],
+  emits: ["action", "invite", "join"],
   data: () => ({ state, filters: Object.keys(FILTERS), sorts: Object.keys(SORT_KEYS) }),
   computed: {
     search: () => queryParams().get("q") || "",
@@ -113,7 +113,9 @@ export default {
     <button v-if="all.length" type="button" class="ac-button" @click="setQuery({q: null, show: null})">{{ t('filter.clear') }}</button></div>
   <div v-if="all.length === 1" class="ac-card ac-empty"><Icon name="plus"/><b>{{ t('nodes.only_one') }}</b>
     <template v-if="state.summary.mode === 'open'"><p>{{ t('nodes.only_one_text') }}</p><code class="ac-code">ariacluster up</code></template>
-    <button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button></div>
-  <p v-else-if="all.length"><button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button></p>
+    <div class="ac-empty-actions"><button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button>
+      <button type="button" class="ac-button" @click="$emit('join')"><Icon name="merge"/>{{ t('join_dialog.title') }}</button></div></div>
+  <p v-else-if="all.length" class="ac-empty-actions"><button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button>
+    <button type="button" class="ac-button" @click="$emit('join')"><Icon name="merge"/>{{ t('join_dialog.title') }}</button></p>
 </div>`,
 };
