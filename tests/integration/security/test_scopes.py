@@ -47,7 +47,7 @@ DOWNLOADS = PUBLIC | {
     "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
     "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",
 }  # fmt: skip
-OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock"}
+OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock", "POST /login/links"}
 
 PUBLIC_METHODS = {"system.listMethods", "system.listNotifications"}
 ADMIN_METHODS = {"aria2.changeGlobalOption"}
