@@ -667,6 +667,8 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     unsynced_tasks: int = 0
     private: bool = False
     access_version: int = 0
+    removed: list[NamedId] = []
+    """The latest nodes that were removed. Tasks and events may still have their ids."""
 
     @property
     def works_alone(self) -> bool:

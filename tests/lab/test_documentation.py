@@ -363,14 +363,14 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
         shell.enter(f"ariacluster up --machine {machine}")
         await shell.shows("is ready")
     await laptop.run("ariacluster settings set deliver_to=nas")
-    if is_locked:
-        await _run(laptop, "ariacluster cluster lock")
     await laptop.run("ariacluster add --watch https://example.org/holiday.mkv")
 
     async def is_only_on_nas() -> bool:
         return [place["node"]["name"] for place in (await home.pi.get("/tasks"))[0]["locations"]] == ["nas"]
 
     await home.lab.until(is_only_on_nas, "only the NAS has the file", within=30)
+    if is_locked:
+        await _run(laptop, "ariacluster cluster lock")
     await home.lab.cut(home.nas)
     await laptop.run("ariacluster add https://example.org/waiting.bin")
     assert f"`{remove}`" in await laptop.run("ariacluster status")

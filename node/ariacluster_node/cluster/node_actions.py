@@ -3,7 +3,7 @@
 import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain
@@ -34,6 +34,16 @@ class NodeActions:
             ids = [f"{member.id} ({member.api_address})" for member in found]
             raise Conflict("node_error.several", n=len(found), node=name_or_id, ids=ids)
         return found[0]
+
+    def find_ever(self, name_or_id: str, *, prefer_online: bool = True) -> Member | RemovedMember:
+        """Like `find`, but return the node that was removed last under this id or name if there is no such member."""
+        try:
+            return self.find(name_or_id, prefer_online=prefer_online)
+        except NotFound:
+            for removed in reversed(self._replica.state.removed_members.values()):
+                if name_or_id in (removed.id, removed.name):
+                    return removed
+            raise
 
     def is_online(self, member: Member) -> bool:
         """Return whether the node runs. One with a successor doesn't, however recent its last report is."""

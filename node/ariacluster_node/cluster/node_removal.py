@@ -113,13 +113,8 @@ class NodeRemoval:
 
     def _find(self, name_or_id: str) -> RemovedMember:
         """Return the record that a member gets when it is removed, or else that of a node that was removed earlier."""
-        try:
-            return RemovedMember.of(self._node_actions.find(name_or_id, prefer_online=False), self._clock.now())
-        except NotFound:
-            for removed in reversed(self._replica.state.removed_members.values()):
-                if name_or_id in (removed.id, removed.name):
-                    return removed
-            raise
+        node = self._node_actions.find_ever(name_or_id, prefer_online=False)
+        return RemovedMember.of(node, self._clock.now()) if isinstance(node, Member) else node
 
     def _members_without(self, removed: RemovedMember) -> list[Member]:
         """Return the members as they will be after the removal."""

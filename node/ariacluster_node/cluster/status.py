@@ -249,6 +249,7 @@ class ClusterStatus:
             members=1 if self._replica.was_removed else len(self._replica.state.members),
             has_quorum=consensus.has_quorum if consensus else False,
             missing=[] if self._replica.was_removed else self._missing(),
+            removed=[NamedId(node.id, node.name) for node in self._replica.state.removed_members.values()],
             standalone=self._replica.standalone,
             unsynced_tasks=len(self._replica.unsynced),
             private=self._home_networks.private,

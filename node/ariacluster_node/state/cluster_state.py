@@ -39,7 +39,7 @@ MAX_REMOVED_IDS = 262_144
 """Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
 the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files after the list was emptied."""
 
-MAX_REMOVED_MEMBERS = 256
+MAX_REMOVED_MEMBERS = 64
 """Removed nodes whose names are remembered. Containers may get a new id with every start."""
 
 DROP_BATCH = 4096

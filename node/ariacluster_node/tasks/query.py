@@ -212,7 +212,7 @@ class TaskQuery:
 
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
-        member = self._node_actions.find(request.node) if request.node is not None else None
+        member = self._node_actions.find_ever(request.node) if request.node is not None else None
         return TaskSelector(
             ids=frozenset(one.lower() for one in request.ids),
             states=frozenset(_parse_state(status) for status in request.status if status != ATTENTION),

@@ -55,6 +55,7 @@ async def test_rm_shows_the_plan_and_applies_the_answer(
     state = api.node.replica.state
     assert state.settings.deliver_to == state.tasks[LOST].spec.deliver_to == state.tasks[PINNED].spec.node == target
     assert '"node_name": "nas"' in (await run("task", "show", LOST, "-o", "json")).out
+    assert "film.mkv" in (await run("ls", "--node", "nas")).out
 
 
 @pytest.mark.usefixtures("dead_nas")

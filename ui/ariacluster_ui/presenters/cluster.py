@@ -43,6 +43,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "alone": status.cluster.works_alone,
         "nodes_online": len(online),
         "nodes_total": len(nodes),
+        "removed_names": {node.id: node.name for node in status.cluster.removed},
         "down": status.download_speed,
         "up": status.upload_speed,
         "tasks_total": status.total_tasks,

@@ -9,7 +9,7 @@ export function nodeColor(id) {
   return node ? `var(--ac-node-${node.color})` : "var(--ac-faint)";
 }
 
-export const nodeName = (id) => state.nodes[id]?.name || id || "";
+export const nodeName = (id) => state.nodes[id]?.name || state.summary.removed_names?.[id] || id || "";
 
 // For `{status:text}` in a text about a node that is offline: the word "asleep", "stopped" or "offline".
 export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
@@ -19,7 +19,7 @@ export const isMissing = (node) => node.shown_status === "offline" && !state.sum
 
 export const NodeChip = {
   props: { id: String, link: Boolean },
-  setup: () => ({ nodeColor, nodeName, url }),
-  template: `<a v-if="link && id" class="ac-chip-node" :href="url('/nodes/' + id)"><i :style="{background: nodeColor(id)}"></i><bdi>{{ nodeName(id) }}</bdi></a>
+  setup: () => ({ nodeColor, nodeName, state, url }),
+  template: `<a v-if="link && state.nodes[id]" class="ac-chip-node" :href="url('/nodes/' + id)"><i :style="{background: nodeColor(id)}"></i><bdi>{{ nodeName(id) }}</bdi></a>
     <span v-else class="ac-chip-node"><i :style="{background: nodeColor(id)}"></i><bdi>{{ nodeName(id) }}</bdi></span>`,
 };

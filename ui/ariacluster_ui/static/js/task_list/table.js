@@ -98,8 +98,7 @@ export default {
       return queryParams().get("sort") || this.defaultSort;
     },
     node() {
-      const node = queryParams().get("node") || "";
-      return state.nodes[node]?.name || node;
+      return nodeName(queryParams().get("node"));
     },
     tag: () => queryParams().get("tag") || "",
     search: () => queryParams().get("q") || "",
@@ -159,7 +158,7 @@ export default {
         items.push({
           id: "node",
           icon: "filter",
-          text: t("tasks.only_node", { node: state.nodes[task.node]?.name || task.node }),
+          text: t("tasks.only_node", { node: nodeName(task.node) }),
           separator: true,
         });
       return [{ id: "open", icon: "arrow-right", text: t("tasks.open"), key: "↵" }, ...items];
@@ -429,7 +428,7 @@ export default {
       const { task, bulk } = this.menu;
       this.menu = null;
       if (id === "open") navigate(`/tasks/${task.id}`);
-      else if (id === "node") this.changeView({ node: state.nodes[task.node]?.name || task.node });
+      else if (id === "node") this.changeView({ node: nodeName(task.node) });
       else this.run(id, bulk ? null : [task.id]);
     },
   },

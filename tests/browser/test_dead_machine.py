@@ -1,0 +1,40 @@
+"""The only voter is dead: the banner leads the owner to the dialog that recovers the cluster and removes the node."""
+
+from pathlib import Path
+
+import pytest
+from playwright.async_api import expect
+
+from tests.browser.test_login import open_link
+from tests.integration.files.steps import ask, download, task_when
+from tests.support import nodes
+from tests.support.browser import chromium, visiting
+from tests.support.servers import origin
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(180), pytest.mark.own_access]
+
+
+async def test_banner_leads_to_recovery_and_removal(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2, web_apps=True) as cluster, origin.serving() as web, chromium() as browser:
+        nas = await cluster.leader()
+        [laptop] = [node for node in cluster.nodes if node is not nas]
+        await ask(nas, "PATCH", "/settings", {"deliver_to": nas.name})
+        lost = await download(nas, web.url("/bytes/10/holiday.mkv"))
+        await task_when(laptop, lost, lambda task: task["status"] == "completed", "the laptop knows the download")
+        await nas.kill()
+        async with visiting(browser, f"http://127.0.0.1:{laptop.ui_port}") as watched:
+            page = await watched.open("/")
+            banner_link, dialog = page.get_by_role("link", name=f"Remove {nas.name}"), page.get_by_role("dialog")
+            await banner_link.click(timeout=30_000)
+            await expect(dialog).to_contain_text("This needs the owner")
+
+            await open_link(page, laptop)
+            await banner_link.click()
+            await expect(dialog).to_contain_text("has the only copy of holiday.mkv")
+            await expect(dialog).to_contain_text("has to be recovered first")
+            await dialog.get_by_role("radio", name="Leave them where they are downloaded").check()
+            await dialog.get_by_role("button", name="Recover and remove").click()
+            await expect(page.locator("[data-task]")).to_contain_text("holiday.mkv", timeout=30_000)
+            await expect(page.locator("[data-task] .ac-td-node")).to_have_text(nas.name)
+        assert [node["name"] for node in await ask(laptop, "GET", "/nodes")] == [laptop.name]
+        assert (await ask(laptop, "GET", "/settings"))["deliver_to"] is None
