@@ -263,7 +263,7 @@ class Life:
         async def remove_old_entry() -> list[str]:
             if (await self._cluster(other)).get("members", 0) <= len(self.computers):
                 return [f"the reinstalled {place.computer.name} doesn't join"]
-            answer = await self._run(other, "node", "rm", place.computer.name)
+            answer = await self._run(other, "node", "rm", place.computer.name, "--yes")
             return [f"the old node can't be removed: {answer.text}"] if answer.code else []
 
         await self._until(remove_old_entry, PATIENCE_S)

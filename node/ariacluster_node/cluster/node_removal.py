@@ -19,7 +19,6 @@ from ariacluster.domain.errors import (
     InvalidInput,
     NoLeader,
     NoQuorum,
-    NotFound,
     UnknownOutcome,
     by_code,
 )

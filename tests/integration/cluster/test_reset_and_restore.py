@@ -48,7 +48,7 @@ async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_pa
         async def says_so() -> bool:
             return "was removed" in str((await ask(laptop, "GET", "/status"))["problems"])
 
-        await run(nas, "node", "rm", laptop.name, "--force")
+        await run(nas, "node", "rm", laptop.name, "--force", "--yes", "--deliver-to", laptop.name)
         await until(says_so, "the node knows that it was removed", timeout=30)
         for command in (["status"], ["doctor", "--port", str(laptop.port)]):
             assert "This node was removed" in (await ariacluster(*command, url=f"http://{laptop.address}")).out
@@ -63,7 +63,7 @@ async def test_node_that_is_removed_before_its_reset_leaves_no_partial_file(tmp_
         await task_when(nas, half, lambda task: task["progress"] > 0, "a part is downloaded")
         await laptop.stop()
         [partial] = laptop.downloads.glob(".ariacluster/*/*/data/half")
-        await run(nas, "node", "rm", laptop.name, "--force")
+        await run(nas, "node", "rm", laptop.name, "--force", "--yes", "--deliver-to", laptop.name)
 
         await asyncio.to_thread(shutil.rmtree, laptop.data)
         await laptop.start("--no-mdns", "--join", nas.address)
