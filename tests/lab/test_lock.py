@@ -131,8 +131,8 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
                 assert (task["attempt"], origin.served[path]) == (1, SIZE), "it was not interrupted"
 
             command = shlex.split((await cli(nas, "cluster", "invite")).output.splitlines()[-1])
-            assert command[:2] == ["ariacluster", "up"]
-            await invited.start(*command[2:])
+            assert command[:2] == ["ariacluster", "join"]
+            await invited.start("--join", *command[2:])
             await logs(lab, invited, "node started")
             token = (await nas.post(routes.TOKENS, {"name": "sonarr"}))["token"]
             await nas.post(

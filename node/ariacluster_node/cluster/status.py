@@ -46,6 +46,7 @@ from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.node_info import NodeInfo
 from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
@@ -259,7 +260,7 @@ class ClusterStatus:
                     members=max(max(info.members for info in nodes), len(nodes)),
                     nodes=sorted(info.node_name for info in nodes),
                 )
-                for nodes in self._cluster_merge.other_clusters()
+                for nodes in self._other_clusters()
             ],
         )
 
@@ -286,10 +287,13 @@ class ClusterStatus:
 
     def recovery_refusal(self, gone: NamedId | None = None) -> str:
         """Return the message that only an owner may recover the cluster. `gone`: the node that the user wants to remove."""
-        return message("recover.owner_needed", node=self._local_node.member.name, command=self._recovery_command(gone))
+        return message("recover.owner_needed", node=self._local_node.member.name, command=self._removal_command(gone))
 
-    def _recovery_command(self, gone: NamedId | None) -> str:
-        """Return the command that recovers the cluster. A node that has never got the log has no members to remove."""
+    def _removal_command(self, gone: NamedId | None) -> str:
+        """Return the command that removes a dead node, and recovers the cluster if need be.
+
+        A node that has never got the log has no members to remove.
+        """
         if gone is None or gone.id not in self._replica.state.members:
             return "ariacluster cluster recover"
         has_namesake = sum(member.name == gone.name for member in self._replica.state.members.values()) > 1
@@ -312,7 +316,7 @@ class ClusterStatus:
             names = [node.name for node in cluster.missing] if lost or not cluster.voters else []
             if not names:
                 return [alone]
-            command = self._recovery_command(cluster.missing[0])
+            command = self._removal_command(cluster.missing[0])
             return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         gone = [
@@ -322,8 +326,21 @@ class ClusterStatus:
             if view.member.lost_since or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
         ]
         workers = [member for member in gone if not member.witness]
-        problems = [self._offline_problem(workers)] if workers else []
+        problems = [self._with_removal_hint(self._offline_problem(workers), workers)] if workers else []
         return problems + [message("cluster.offline_witness", node=member.name) for member in gone if member.witness]
+
+    def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
+        """Add how to remove a dead node, once one has been offline for longer than a restart takes."""
+        lost = next((member for member in gone if member.lost_since), None)
+        if lost is None:
+            return problem
+        command = self._removal_command(NamedId(lost.id, lost.name))
+        return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
+
+    def _other_clusters(self) -> list[tuple[NodeInfo, ...]]:
+        """Return the nodes of each other cluster. Announcements lag, so they may show nodes that have just joined this one."""
+        online = {view.member.id for view in self._node_status.views() if view.online}
+        return [nodes for nodes in self._cluster_merge.other_clusters() if any(n.node_id not in online for n in nodes)]
 
     def _offline_problem(self, gone: list[Member]) -> str:
         """Say that these nodes are offline, and what happens to their downloads."""
@@ -345,7 +362,7 @@ class ClusterStatus:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         if self._local_node.membership is None:  # it has already said what it waits for
             return problems
-        for cluster_nodes in self._cluster_merge.other_clusters():
+        for cluster_nodes in self._other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
             advice = join_advice(self._local_node.announcement(), best_informed(cluster_nodes))
             problems.append(message("cluster.other", nodes=names, advice=advice))
