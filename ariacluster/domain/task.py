@@ -88,6 +88,8 @@ class Trouble(StrEnum):
     """Why a task needs the user's attention."""
 
     FAILED = "failed"
+    LOGIN = "login"
+    """It has failed for lack of a login."""
     LOST = "lost"
     """It is completed, but no node has all its files any more."""
     NO_TARGET = "no_target"
@@ -100,7 +102,7 @@ class Trouble(StrEnum):
     HELD = "held"
     """The cluster has paused it, and its reason says why."""
     CHOICE = "choice"
-    """It is paused until the user has chosen among its files."""
+    """It has stopped until the user has chosen which files to get, such as those of a torrent."""
 
 
 class Transition(NamedTuple):

@@ -309,8 +309,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     group: GroupResource | None = None
     worker_id: str | None = None
     attention: str | None = None
-    """Why it needs your attention, if it does: `failed`, `lost` (its files), `no_target`, `no_node`, `no_room`, `no_server`,
-    `held` (paused by the cluster) or `choice` (of its files)."""
+    """Why it needs your attention, if it does: `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_room`,
+    `no_server`, `held` (paused by the cluster) or `choice` (of its files)."""
 
     @property
     def hosts_to_trust(self) -> list[str]:

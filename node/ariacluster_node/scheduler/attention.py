@@ -21,7 +21,14 @@ from ariacluster_node.state.delivery_rules import parse_rules, targets
 from ariacluster_node.state.file_locations import NO_ROOM, folders_of, folders_with_files
 from ariacluster_node.state.origin_servers import common_outage, origins_of
 from ariacluster_node.state.queue import NO_REQUIREMENTS, Requirements, requirements_of
-from ariacluster_node.state.retry import connection_failure, counts_tries, is_unknown_host
+from ariacluster_node.state.retry import (
+    connection_failure,
+    counts_tries,
+    is_folder_link,
+    is_unknown_host,
+    login_host,
+    needs_login,
+)
 
 UNKNOWN_HOST_MS = 30_000
 """A name that is not found for this long, and has never answered, is probably misspelled."""
@@ -57,7 +64,7 @@ def concern_of(task: Task) -> Concern | None:
     if task.hidden or task.state is TaskState.CANCELED or task.is_dry_run:
         return None
     if task.state is TaskState.FAILED:
-        return Concern(Trouble.FAILED)
+        return Concern(_trouble_of_failed(task))
     if task.state is TaskState.PAUSED:
         return _concern_of_paused(task)
     # A group stays where it was downloaded if its target is gone.
@@ -71,6 +78,15 @@ def concern_of(task: Task) -> Concern | None:
         return Concern(Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to)
     requirements = requirements_of(task) if task.state is TaskState.PENDING else NO_REQUIREMENTS
     return Concern(deliver_to=deliver_to, requirements=requirements, server_due=_server_due(task))
+
+
+def _trouble_of_failed(task: Task) -> Trouble:
+    if needs_login(task) or login_host(task):
+        return Trouble.LOGIN
+    # The user has to add the link as a folder, or to accept that a folder lacks the entries that its listing has skipped.
+    if is_folder_link(task) or task.reason.startswith("group.skipped"):
+        return Trouble.CHOICE
+    return Trouble.FAILED
 
 
 def _concern_of_paused(task: Task) -> Concern | None:
@@ -149,14 +165,23 @@ class Judge:
         return not node._replace(free=report.disk_free - self._state.settings.min_free).has_space(requirements)
 
 
-def advice_for(task: Task, trouble: Trouble) -> str:
+def _removed_names(state: ClusterState) -> dict[str, str]:
+    """Return the names of the removed nodes by each id and name that means them."""
+    return {reference: node.name for node in state.removed_members.values() for reference in node.references}
+
+
+def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     """Return the message that names the command for a trouble that a retry doesn't help."""
+    if trouble is Trouble.NO_TARGET and (node := _removed_names(state).get(task.spec.deliver_to or "")):
+        return message("attention.advice.removed_target", name=name_of(task), node=node, argument=shlex.quote(node))
     values = {"id": task.id, "name": name_of(task)}
     if trouble is Trouble.NO_TARGET:
         values["node"] = task.spec.deliver_to or ""
     if trouble is Trouble.NO_NODE:
         tags = (f"--tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
         values["options"] = " ".join(["--node any", *tags])
+    if trouble is Trouble.LOGIN:
+        values["arguments"] = shlex.join(filter(None, (task.id, login_host(task))))
     if trouble is Trouble.NO_SERVER and task.listing:  # A group can't get a new link.
         return message("attention.advice.no_folder_server", id=task.id, name=name_of(task))
     return message(f"attention.advice.{trouble}", **values)
@@ -166,7 +191,7 @@ def setting_problems(state: ClusterState) -> list[str]:
     """Return a message for each setting that sends files to a node or a tag that doesn't exist."""
     settings, members = state.settings, state.members.values()
     rules = parse_rules(settings.delivery_rules)
-    names = {reference: node.name for node in state.removed_members.values() for reference in node.references}
+    names = _removed_names(state)
     wanted = [settings.deliver_to, *(rule.deliver_to for rule in rules)]
     if removed := next((names[one] for one in wanted if one in names and not targets(one, members)), None):
         # One command mends all settings and downloads that name a removed node.

@@ -8,7 +8,7 @@ from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
-from ariacluster.messages import message, parse, text_fields, to_text
+from ariacluster.messages import message, text_fields, to_text
 from ariacluster.protocol.resources import (
     AttemptResource,
     FileResource,
@@ -17,7 +17,16 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.retry import GOT_INDEX, GOT_LOGIN_PAGE, LOCAL_SERVER, WHOLE_PAGE, details_of, max_attempts
+from ariacluster_node.state.retry import (
+    LOCAL_SERVER,
+    WHOLE_PAGE,
+    details_of,
+    final_failure,
+    is_folder_link,
+    login_host,
+    max_attempts,
+    needs_login,
+)
 from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
@@ -85,11 +94,11 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=file_choice(task),
-        needs_link=_needs_link(task) and not (task.listing or _is_folder_link(task)),
-        needs_login=_needs_login(task),
-        is_folder_link=_is_folder_link(task),
+        needs_link=_needs_link(task) and not (task.listing or is_folder_link(task)),
+        needs_login=needs_login(task),
+        is_folder_link=is_folder_link(task),
         can_keep=can_keep(task),
-        login_host=_login_host(task),
+        login_host=login_host(task),
         info_hash=task.info_hash or None,
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
@@ -104,36 +113,15 @@ def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
     return message("file_error.offline_since", node=node, status=status, time=f"{last_seen:%Y-%m-%d %H:%M:%S}")
 
 
-def _final_failure(task: Task) -> Failure | None:
-    return task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
-
-
 def _needs_link(task: Task) -> bool:
-    last = _final_failure(task)
+    last = final_failure(task)
     return last is not None and last.kind is FailureKind.LINK and last.code != LOCAL_SERVER
 
 
 def can_keep(task: Task) -> bool:
     """Return whether the task failed because its whole file looks like an error page. A page in place of the rest of a file
     doesn't count: it would replace the partial data."""
-    return (last := _final_failure(task)) is not None and last.code == WHOLE_PAGE
-
-
-def _is_folder_link(task: Task) -> bool:
-    return (last := _final_failure(task)) is not None and last.message == GOT_INDEX
-
-
-def _needs_login(task: Task) -> bool:
-    text = last.message if (last := _final_failure(task)) else ""
-    is_refused = details_of(text).get("error", text) in ("failure.login", "failure.ftp_login")
-    return is_refused or text.startswith(GOT_LOGIN_PAGE)
-
-
-def _login_host(task: Task) -> str | None:
-    parsed = parse(last.message) if (last := _final_failure(task)) else None
-    if parsed and parsed[0] == "failure.redirected":
-        parsed = parse(str(parsed[1].get("error")))
-    return str(parsed[1].get("host", "")) if parsed and parsed[0] == "failure.login_host" else None
+    return (last := final_failure(task)) is not None and last.code == WHOLE_PAGE
 
 
 _HTTPS_URL = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-f:]{2,39}\]):\d{1,5}", re.ASCII)

@@ -6,7 +6,7 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 from typing import Any, NamedTuple
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, Task
+from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, number_option, origins_of
 
@@ -182,6 +182,31 @@ def details_of(text: str) -> dict[str, Any]:
         details |= parsed[1]
         text = str(parsed[1].get("error", ""))
     return details
+
+
+def final_failure(task: Task) -> Failure | None:
+    """Return the failure that has ended the task, if it has failed."""
+    return task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
+
+
+def is_folder_link(task: Task) -> bool:
+    """Return whether the task failed because its link leads to a folder."""
+    return (last := final_failure(task)) is not None and last.message == GOT_INDEX
+
+
+def needs_login(task: Task) -> bool:
+    """Return whether the task failed because its login is missing or wrong."""
+    text = last.message if (last := final_failure(task)) else ""
+    is_refused = details_of(text).get("error", text) in ("failure.login", "failure.ftp_login")
+    return is_refused or text.startswith(GOT_LOGIN_PAGE)
+
+
+def login_host(task: Task) -> str | None:
+    """Return the other host that asks for the task's login, if that is why it failed."""
+    parsed = parse(last.message) if (last := final_failure(task)) else None
+    if parsed and parsed[0] == "failure.redirected":
+        parsed = parse(str(parsed[1].get("error")))
+    return str(parsed[1].get("host", "")) if parsed and parsed[0] == "failure.login_host" else None
 
 
 def counts_tries(task: Task, fetched: int = 0) -> bool:

@@ -14,7 +14,7 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent
 
-CHUNK_SIZE = 1_000
+CHUNK_SIZE = 400
 """Tasks that are read before the event loop continues with other work: about 5 ms."""
 
 K = TypeVar("K")

@@ -133,7 +133,7 @@ class BulkActions:
         judge = self._attention.judge()
         for task in map(self._replica.state.tasks.get, task_ids):
             if task and (trouble := self._attention.trouble_of(task, judge)) and trouble not in RETRY_HELPS:
-                advice[task.id] = Conflict(advice_for(task, trouble))
+                advice[task.id] = Conflict(advice_for(self._replica.state, task, trouble))
         return advice
 
     def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:

@@ -27,7 +27,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.file_locations import copy_hash
-from ariacluster_node.state.retry import NO_CONNECTION, NOT_FOUND, UNKNOWN_HOST
+from ariacluster_node.state.retry import LOGIN_FAILED, NO_CONNECTION, NOT_FOUND, UNKNOWN_HOST
 from ariacluster_node.tasks import attention_index
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from tests.support.fakes.site import ROOM, FakeSite
@@ -138,6 +138,8 @@ async def test_retry_helps_lost_and_failed_downloads_and_advises_on_the_others(h
     await home.complete("lost-target", deliver_to="nas")
     await home.add("failed")
     await home.fail("failed", FailureKind.LINK, NOT_FOUND, "failure.not_found")
+    await home.add("login")
+    await home.fail("login", FailureKind.LINK, LOGIN_FAILED, "failure.login")
     await home.add("tagged", tags={"disk": "big"})
     await home.commit(Unregister(NAS))
 
@@ -146,8 +148,9 @@ async def test_retry_helps_lost_and_failed_downloads_and_advises_on_the_others(h
     assert result.done == ["lost", "failed"]
     advice = {item.id: item.problem.detail for item in result.refused if item.problem}
     assert "`ariacluster task edit tagged --node any --tag disk=`" in advice["tagged"]
-    assert "`ariacluster task edit lost-target --deliver-to ''`" in advice["lost-target"]
-    assert await home.troubles() == {"lost-target": "no_target", "tagged": "no_node"}
+    assert "`ariacluster task trust login --user NAME`" in advice["login"]
+    assert "`ariacluster node rm nas`" in advice["lost-target"]
+    assert await home.troubles() == {"lost-target": "no_target", "login": "login", "tagged": "no_node"}
 
 
 async def test_misspelled_host_counts_soon_and_outage_of_a_known_one_late(home: Home) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import StatusResource, TaskResource
 from ariacluster_ui.actions.selected_tasks import ListActions
 from ariacluster_ui.components import FileList, TaskList
 from ariacluster_ui.i18n import t, translate
@@ -88,6 +88,11 @@ def _preview_row(task: TaskResource, prefix: str) -> str:
     )
 
 
+def _revision_of(status: StatusResource) -> tuple[int, int]:
+    """Return a value that changes when a list may have other rows. A download can come to need attention by waiting alone."""
+    return status.revision, status.needs_attention
+
+
 class TasksPage:
     """The list in one tab."""
 
@@ -105,7 +110,7 @@ class TasksPage:
         self._sent_rows: dict[str, dict[str, Any]] = {}
         self._sent_view = 0
         self._sent_page: dict[str, Any] = {}
-        self._revision: int | None = None
+        self._revision: tuple[int, int] | None = None
         actions.on_change = self._refresh
         layout.start_page(t(kind.title))
         layout.tab.page_message = self._changes
@@ -131,7 +136,7 @@ class TasksPage:
         status = self._layout.store.status
         if not self._layout.tab.is_active or status is None:
             return
-        if status.revision != self._revision or self._query["sort"].lstrip("-") in LIVE_SORTS:
+        if _revision_of(status) != self._revision or self._query["sort"].lstrip("-") in LIVE_SORTS:
             await self._refresh()
 
     async def _refresh(self) -> None:
@@ -149,7 +154,7 @@ class TasksPage:
         if number != self._view_number or request < self._shown_request or self._list.is_deleted:
             return
         self._shown_request = request
-        self._revision = status.revision if status else None
+        self._revision = _revision_of(status) if status else None
         tasks = [task for task in page.tasks if task.id not in removed]
         hidden = len(page.tasks) - len(tasks)
         self._tasks.replace(tasks[: self._query["limit"]])

@@ -29,7 +29,7 @@ export default {
       const used = total ? 1 - free / total : 0;
       return { value, unit, used, tone: used > 0.93 ? "error" : used > 0.85 ? "warn" : "accent" };
     },
-    attention: () => state.summary.needs_attention || 0,
+    failed: () => state.summary.tasks_by_status?.failed || 0,
     paused: () => state.summary.tasks_by_status?.paused || 0,
   },
   methods: { t, url, count: format.count, size: format.size },
@@ -54,7 +54,7 @@ export default {
   <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="clock"/>{{ t('kpi.waiting') }}</div>
     <div class="ac-kpi-number">{{ count(summary.tasks_waiting) }}</div>
-    <div class="ac-kpi-note"><span v-if="paused">{{ t('kpi.paused', {n: paused}) }}</span><span v-if="paused && attention"> · </span><a v-if="attention" :href="url('/tasks?show=attention')">{{ t('kpi.attention', {n: attention}) }}</a><span v-if="!paused && !attention">{{ t('kpi.none_failed') }}</span></div>
+    <div class="ac-kpi-note"><span v-if="paused">{{ t('kpi.paused', {n: paused}) }}</span><span v-if="paused && failed"> · </span><a v-if="failed" :href="url('/tasks?show=failed')">{{ t('kpi.failed', {n: failed}) }}</a><span v-if="!paused && !failed">{{ t('kpi.none_failed') }}</span></div>
   </div>
   <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="hard-drive"/>{{ t('kpi.free') }}</div>
