@@ -70,7 +70,7 @@ async def test_waiting_task_names_the_host_that_cannot_be_reached(node: Node) ->
         behind_redirect = await add(node, f"{server.url}/f.bin")
         behind_proxy = await add(node, "http://files.test/f.bin", options={"all-proxy": dead})
         for task_id in (behind_redirect, behind_proxy):
-            task = await wait_for(node, task_id, lambda task: "Next attempt" in task["reason"])
+            task = await wait_for(node, task_id, lambda task: task["reason_code"] == "waiting.no_connection")
             await node.call("DELETE", f"/tasks/{task_id}")
             assert dead in task["reason"]
 

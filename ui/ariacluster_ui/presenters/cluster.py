@@ -16,7 +16,11 @@ SELF_HEALING = ("waiting.", "cluster.more_throttled")
 ATTENTION_COUNT = "attention.count"
 """The header shows this problem as a link to the list, instead of a banner with commands."""
 
-MISSING_TARGETS = {"attention.deliver_to": "deliver_to", "attention.delivery_rules": "delivery_rules", "attention.removed_target": "deliver_to"}
+MISSING_TARGETS = {
+    "attention.deliver_to": "deliver_to",
+    "attention.delivery_rules": "delivery_rules",
+    "attention.removed_target": "deliver_to",
+}
 """The settings that these problems are about."""
 
 DISK_PROBLEMS = ("health.disk", "health.folder_full")
