@@ -10,7 +10,7 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import HERE, Copy, Task, TaskSpec
+from ariacluster.domain.task import HERE, Copy, CopyState, Task, TaskSpec, TaskState
 from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"
@@ -163,11 +163,18 @@ class Redirection:
             if copy.surplus or removed is None or removed.id not in self._decided:
                 continue
             heirs = [member.folder for member in targets(removed.deliver_to, self._workers)]
-            if heirs or not removed.is_awaited:
+            if removed.is_awaited and not heirs:
+                if not copy.awaits_successor:
+                    replaced.append((copy, None))
+            elif not self._is_lost(task):
                 replaced.append((copy, heirs))
-            elif not copy.awaits_successor:
-                replaced.append((copy, None))
         return replaced
+
+    def _is_lost(self, group: Task) -> bool:
+        """Return whether only removed nodes have the files of a completed group. They stay its keepers until a user retries
+        it, because their disks may come back."""
+        holders = {copy.folder for copy in group.copies if copy.state is CopyState.STORED}
+        return group.state is TaskState.COMPLETED and not any(member.folder in holders for member in self._workers)
 
     def _find(self, reference: str | None) -> RemovedMember | None:
         """Return the removed node that a name, an id or a tag means, if a user has decided what replaces it."""

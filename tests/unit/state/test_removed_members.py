@@ -175,8 +175,17 @@ def test_lost_group_is_downloaded_again_only_by_a_retry_and_for_the_new_keeper()
     remove(cluster, "a", "c")
     assert (cluster.plan(), cluster.task.state) == ([], TaskState.COMPLETED)
     assert cluster.apply(c.Retry("t")) == [None]
+    redirect(cluster)
     cluster.download_on("b")
     assert (cluster.settle(), cluster.task.state) == ("c", TaskState.COMPLETED)
+
+
+def test_lost_group_is_back_with_the_disk_of_its_keeper() -> None:
+    cluster = settled()
+    remove(cluster, "a", "c")
+    cluster.apply(c.Register(member("x", "new", folder_marker="a")))
+    redirect(cluster)
+    assert (cluster.stored(), cluster.keepers()) == ("a", "a")
 
 
 def test_removed_node_keeps_its_name_in_a_snapshot_and_in_a_recovered_cluster() -> None:
