@@ -73,7 +73,8 @@ async def rm(
         output.say(_describe_target(plan, deliver_to))
     if plan.lost and plan.targets:
         where = f" on {plan.targets[0]}" if removes_itself else ""
-        output.say(f"To download the lost files again, run `{RETRY_COMMAND}`{where}.")
+        when = f" once the new {plan.node.name} has joined" if deliver_to == plan.node.name else ""
+        output.say(f"To download the lost files again, run `{RETRY_COMMAND}`{where}{when}.")
 
 
 def _check_allowed(plan: RemovalResource, *, force: bool) -> None:
