@@ -1,4 +1,4 @@
-"""The life of a home's cluster, with real mDNS. After the README, the user enters only commands that the program has printed."""
+"""The life of a cluster at home, with real mDNS. The user follows the README, and then the advice that the program prints."""
 
 import asyncio
 import re
