@@ -1,6 +1,8 @@
 """`join`: bring this machine into a cluster, whether or not a node runs on it."""
 
+import asyncio
 import os
+import signal
 import sys
 from pathlib import Path
 from typing import Annotated, Any
@@ -64,6 +66,7 @@ async def join(
     # With an address, a new node doesn't join another cluster or create one meanwhile.
     quiet_arguments = [*arguments, "--no-ui", *(["--join", address] if address else [])]
     invocation.output.note("No node runs on this machine. Starting one …")
+    _cancel_on_hangup()
     try:
         await with_temporary_node(quiet_arguments, join_with)
     except NodeEnded as error:
@@ -72,6 +75,13 @@ async def join(
     sys.stdout.flush()
     up = own_command("up", *arguments)
     return os.execvp(up[0], up)
+
+
+def _cancel_on_hangup() -> None:
+    """Cancel the current task when the terminal is closed. The default would end this process, and leave its node behind."""
+    task = asyncio.current_task()
+    if task and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # `nohup` ignores it
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, task.cancel)
 
 
 def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:

@@ -67,10 +67,15 @@ def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
 def moves_into(own: NodeInfo, other: NodeInfo) -> bool:
     """Return whether the cluster of `own` moves when the two are joined, and not that of `other`.
 
-    An open cluster moves into a locked one. Otherwise the smaller one moves. Both sides reach the same result.
+    An open cluster moves into a locked one, and a cluster into the one that was recovered from it. Otherwise the smaller one
+    moves. Both sides reach the same result.
     """
     if own.locked != other.locked:
         return other.locked
+    if other.recovered_from == own.cluster_id:
+        return True
+    if own.recovered_from == other.cluster_id:
+        return False
     return _rank(other) < _rank(own)
 
 
@@ -87,6 +92,8 @@ def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
 def join_advice(own: NodeInfo, other: NodeInfo) -> str:
     """Return a message that says how two clusters become one: which command to run, and on which machine."""
     moving, staying = (own, other) if moves_into(own, other) else (other, own)
+    if staying.standalone:
+        return message("join.no_majority", node=staying.node_name)
     if staying.locked:
         return message("join.advice_invite", staying=staying.node_name, moving=moving.node_name)
     return message("join.advice", command=join_command(staying), node=moving.node_name)
@@ -138,4 +145,5 @@ def _nodes_of(nodes: Iterable[NodeInfo], cluster_id: str) -> tuple[NodeInfo, ...
 def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
     """Sort clusters: first those that must stay, then by more members, more downloads, greater age, and smaller id."""
     downloads = 0 if node.single_node else node.downloads_log2  # a few trials don't make a cluster the larger one
-    return node.single_node, -node.members, -downloads, node.created_at, node.cluster_id
+    created_at = 0 if node.recovered_from else node.created_at  # a recovered cluster continues an older one
+    return node.single_node, -node.members, -downloads, created_at, node.cluster_id

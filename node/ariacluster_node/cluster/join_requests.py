@@ -117,6 +117,8 @@ class JoinRequests:
             raise NotReady("cluster.merging")
         if node.command_version < max(state.command_version, OLDEST_COMMAND_VERSION):
             raise Conflict("join.too_old", version=node.version, node=node.name, field="version")
+        if self._local_node.announcement().standalone:
+            raise NoLeader("join.no_majority", node=self._local_node.member.name)
         if request.from_cluster and not self._replica.ready:
             raise NotReady("cluster.catching_up")
 

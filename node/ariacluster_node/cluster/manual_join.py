@@ -160,6 +160,8 @@ class ManualJoin:
     async def _ask_other_side(self, other: NodeInfo) -> JoinResource:
         """Return the command with which the owner of the other node moves it here. A locked cluster invites it."""
         own = self._local_node.announcement()
+        if own.standalone:
+            raise Conflict("join.no_majority", node=own.node_name)
         command = (await self._join_requests.invite()).command if own.locked else cluster_choice.join_command(own)
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
         sentences = [message(reason, nodes=self._names_in(other)), message("join.run_there", node=other.node_name)]

@@ -257,6 +257,7 @@ class LocalNode:
             invited=self._invited and membership is None,
             run_id=self.run_id,
             locked=is_locked,
+            standalone=self._replica.standalone and not self._replica.has_leader,
             downloads_log2=0 if is_locked else len(state.tasks).bit_length(),
         )
 

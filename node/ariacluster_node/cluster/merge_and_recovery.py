@@ -374,7 +374,10 @@ class ClusterMerge:
 
     def other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster with this name, the preferred cluster first."""
-        return cluster_choice.other_clusters(self._local_node.announcement(), self._find_nodes())
+        clusters = cluster_choice.other_clusters(self._local_node.announcement(), self._find_nodes())
+        # A successor without proof may still be the owner's, so the advice needs its claim.
+        announced = {node.node_id: node for node in self._discovered.nodes()}
+        return [tuple(announced.get(node.node_id, node) for node in nodes) for nodes in clusters]
 
     def find_cluster(self, into: str) -> tuple[NodeInfo, ...]:
         """Return the nodes of another cluster, given the start of its id; empty if there is only one. Raises `NotFound` or

@@ -26,7 +26,7 @@ from ariacluster.time_zones import to_datetime, week_minute
 from ariacluster.units import format_size
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
-from ariacluster_node.cluster.cluster_choice import best_informed, join_advice
+from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
@@ -338,9 +338,15 @@ class ClusterStatus:
         return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
 
     def _other_clusters(self) -> list[tuple[NodeInfo, ...]]:
-        """Return the nodes of each other cluster. Announcements lag, so they may show nodes that have just joined this one."""
-        online = {view.member.id for view in self._node_status.views() if view.online}
-        return [nodes for nodes in self._cluster_merge.other_clusters() if any(n.node_id not in online for n in nodes)]
+        """Return the nodes of each other cluster."""
+        return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_outdated, nodes))]
+
+    def _is_outdated(self, announced: NodeInfo) -> bool:
+        """Return whether a node has joined this cluster since its announcement, or has died in one that has joined since."""
+        state = self._replica.state
+        if announced.node_id in state.members:
+            return self._node_status.view(announced.node_id).online
+        return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _offline_problem(self, gone: list[Member]) -> str:
         """Say that these nodes are offline, and what happens to their downloads."""
@@ -357,15 +363,20 @@ class ClusterStatus:
             problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
         else:
             waiting = self._bootstrap.waiting_for or self._replica.exclusion
+            if self._replica.was_removed and self._local_node.lock:
+                waiting = "join.removed_from_locked"
             problems = [waiting] if waiting else self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         if self._local_node.membership is None:  # it has already said what it waits for
             return problems
+        own = self._local_node.announcement()
         for cluster_nodes in self._other_clusters():
+            other = best_informed(cluster_nodes)
+            if own.standalone and not moves_into(own, other):
+                continue  # It can't join before this cluster works again, and the first problem says how.
             names = sorted(info.node_name for info in cluster_nodes)
-            advice = join_advice(self._local_node.announcement(), best_informed(cluster_nodes))
-            problems.append(message("cluster.other", nodes=names, advice=advice))
+            problems.append(message("cluster.other", nodes=names, advice=join_advice(own, other)))
         return problems
 
     def _node_problems(self, online: list[NodeResource]) -> list[str]:

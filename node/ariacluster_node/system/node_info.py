@@ -44,6 +44,8 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     run_id: ShortText = ""
     locked: bool = False
     """Whether its cluster is locked."""
+    standalone: bool = False
+    """Whether it has had no leader for a few seconds, and so admits no nodes."""
     downloads_log2: int = 0
     """The bit length of the number of downloads in an open cluster. Unlike the number, it rarely has to be announced again."""
 

@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings
+from ariacluster.messages import to_text
 from ariacluster.node_settings import parse_join_target
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import manual_join
+from ariacluster_node.cluster.cluster_choice import join_advice, moves_into
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
 from ariacluster_node.state.commands import Cancel, Command, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
@@ -176,6 +178,23 @@ async def test_only_an_invitation_leads_back_to_a_former_cluster(world: World) -
             await ask(node, "f")
         await join(node, (await former.join_requests.invite()).command)
     assert belongs(node) == GROWN
+
+
+async def test_machine_that_was_taken_for_dead_is_told_to_join_the_recovered_cluster(world: World) -> None:
+    nas = await lock(await world.node("n", ALONE))
+    await admit(nas, "x", secret=(await nas.join_requests.invite()).code, invited=True)
+    laptop = await lock(await world.node("l", GROWN, created_at=9, was=ALONE))
+    await world.announce(laptop)
+    nas.cluster_merge._mark_unproven((laptop.local_node.announcement(),))
+    assert "invite` on l, and the command that it prints on n" in nas.cluster_status.status().problems[-1]
+
+
+async def test_new_machine_moves_into_a_recovered_cluster_once_that_has_a_leader(world: World) -> None:
+    new = (await world.node("n", ALONE, created_at=5)).local_node.announcement()
+    recovered = (await world.node("l", GROWN, created_at=9, was=THIRD)).local_node.announcement()
+    assert moves_into(new, recovered) and not moves_into(recovered, new)
+    advice = to_text(join_advice(new, replace(recovered, standalone=True)))
+    assert "ariacluster join" not in advice and "`ariacluster status` on l" in advice
 
 
 async def test_join_says_what_is_wrong_with_its_target(world: World) -> None:
