@@ -132,7 +132,7 @@ class Bootstrap:
         # Strangers can steer an open cluster, so its member uses the secret only to leave it while it is alone and empty.
         may_use_secret = local_node.access.lock is not None or (local_node.leaving and local_node.is_unused)
         key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
-        locked = bool(local_node.lock if local_node.membership else self._settings.password)
+        locked = bool(self._settings.password or (local_node.membership and local_node.access.lock))
         if locked and not (key or pinned):
             raise Forbidden("join.needs_code")
         channel = Channel(local_node.member.certificate, await self._peer_client.fetch_certificate(api_address))

@@ -135,7 +135,7 @@ class JoinRequests:
 
     async def _admit(self, request: JoinRequest, channel: Channel) -> None:
         if request.disconnected and request.from_cluster == self._membership.cluster_id:
-            raise Forbidden("join.removed")
+            raise Forbidden("join.removed_from_locked" if self._local_node.lock else "join.removed")
         if request.disconnected and not self._comes_from_predecessor(request):
             raise Conflict("join.not_successor", field="from_cluster")
         if request.member.id in self._replica.consensus.status().voters and not self._is_member(request.member):

@@ -88,6 +88,7 @@ class LocalNode:
         passes through older ones while the log is replayed."""
         self.own_lock = create_lock(None) if member.has_password else None
         """The lock that a node with a password enforces while its cluster is open; see `LockService.keep_locked`."""
+        self._lock_without_password = create_lock(None)
         self._access_watchers: list[Callable[[], None]] = []
         peer_tls.trust(self.access.certificates)
         replica.watch(self._on_applied)
@@ -95,7 +96,14 @@ class LocalNode:
     @property
     def lock(self) -> Lock | None:
         """The lock that clients must pass; None if this node serves everybody."""
-        return self.access.lock or self.own_lock
+        is_locked_out = self.membership is not None and self.membership.is_locked_out
+        return self.access.lock or self.own_lock or (self._lock_without_password if is_locked_out else None)
+
+    async def set_locked_out(self, is_locked_out: bool) -> None:
+        """Close this node to everybody but its owner, or open it again; see `Membership.is_locked_out`."""
+        if self.membership is not None and self.membership.is_locked_out != is_locked_out:
+            await self._save_changes({"is_locked_out": is_locked_out})
+            self._enforce(self.access)
 
     @property
     def cluster_id(self) -> str:

@@ -83,7 +83,10 @@ CHUNK_SIZE = 200
 MERGE_TIMEOUT_S = 20.0
 """Seconds that a request waits for the move. It continues after that."""
 
-_EXCLUSIONS = ("join.removed", "join.locked", "join.wrong_secret")
+_LOCKOUTS = ("join.removed_from_locked", "join.locked")
+"""The refusals which mean that this node is no longer a member, and that the cluster is locked."""
+
+_EXCLUSIONS = (*_LOCKOUTS, "join.removed", "join.wrong_secret")
 """The refusals which mean that this node is no longer a member."""
 
 
@@ -154,6 +157,7 @@ class ClusterMerge:
         now = self._clock.monotonic()
         if status.leader is not None:
             self._leaderless_since, self._replica.exclusion = None, ""
+            await self._local_node.set_locked_out(False)
             if self._local_node.has_registered and (into := await self._accept_invitation(own)):
                 return into
             await self._contact_invited(own, now)
@@ -224,6 +228,8 @@ class ClusterMerge:
         nodes = [node for node in self._discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
         answers = [answer for answer in await asyncio.gather(*map(ask, known)) if answer is not None]
+        if answers:  # This node has all secrets of the cluster, so a stranger must not keep it open by removing it.
+            await local_node.set_locked_out(any(answer in _LOCKOUTS for answer in answers))
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
         if refusal and refusal != self._replica.exclusion:

@@ -363,8 +363,6 @@ class ClusterStatus:
             problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
         else:
             waiting = self._bootstrap.waiting_for or self._replica.exclusion
-            if self._replica.was_removed and self._local_node.lock:
-                waiting = "join.removed_from_locked"
             problems = [waiting] if waiting else self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterable
-from itertools import islice
 
 import structlog
 
@@ -14,7 +13,7 @@ from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.commands import Command, Dismiss, WantCopy
-from ariacluster_node.state.file_locations import folders_of, has_duties, size_of
+from ariacluster_node.state.file_locations import folders_of, folders_with_files, has_duties, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
@@ -52,17 +51,18 @@ class CopyScheduler:
         self._node_status = node_status
         self._errors = TaskErrors(replica)
         self._due: set[str] = set()
-        self._lacking: dict[str, None] = {}
-        """The tasks that lack copies."""
+        self._lacking: dict[str, bool] = {}
+        """The tasks that lack copies, and whether each still has one."""
         self._available: set[str] | None = None
         self._next_full_check = 0.0
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
     def problems(self) -> list[str]:
-        """Return a message for the status if tasks have fewer copies than they ask for."""
-        names = [name_of(task) for task in map(self._replica.state.tasks.get, islice(self._lacking, MAX_NAMED)) if task]
-        return [message("copy.lacking", n=len(self._lacking), names=names)] if names else []
+        """Return a message for the status if tasks have too few copies. Those with none are counted as needing attention."""
+        task_ids = [task_id for task_id, has_copy in self._lacking.items() if has_copy]
+        names = [name_of(task) for task in map(self._replica.state.tasks.get, task_ids[:MAX_NAMED]) if task]
+        return [message("copy.lacking", n=len(task_ids), names=names)] if names else []
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -111,7 +111,7 @@ class CopyScheduler:
         for task_id in task_ids:
             with self._errors.guard(task_id):
                 if (task := state.tasks.get(task_id)) and copy_placement.lacks_copies(task, folders):
-                    self._lacking[task_id] = None
+                    self._lacking[task_id] = not folders_with_files(task).isdisjoint(folders)
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:

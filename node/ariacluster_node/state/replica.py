@@ -308,7 +308,7 @@ class Replica:
     @property
     def was_removed(self) -> bool:
         """Whether another node has reported that this node was removed from the cluster."""
-        return self.exclusion == "join.removed"
+        return self.exclusion in ("join.removed", "join.removed_from_locked")
 
     @property
     def unsynced(self) -> Collection[str]:

@@ -101,6 +101,8 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     recovered_from: str = ""
     access: Access = msgspec.field(default_factory=Access)
     predecessors: dict[str, int | None] = {}
+    is_locked_out: bool = False
+    """A member has refused this node because the cluster is locked. It was removed before it could learn the lock."""
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):

@@ -31,7 +31,7 @@ from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinResponse
 from ariacluster_node.system.passwords import create_lock, verify_password
-from tests.support.fakes.site import SPEC, WELCOME, SiteNode, until
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 from tests.support.joining import admit, join_request, member_named
 
 from .test_merge_and_recovery import ALONE, GROWN, T, U, V, World, _quick, belongs, ended, leaving  # noqa: F401
@@ -198,6 +198,23 @@ async def test_removed_node_gets_nothing(world: World, locked: SiteNode) -> None
     for disconnected, reason in ((True, "was removed"), (False, "is locked")):
         with pytest.raises(Forbidden, match=reason):
             await admit(locked, "a", from_cluster=GROWN, disconnected=disconnected)
+
+
+async def test_node_that_a_stranger_removes_before_the_lock_closes_until_it_is_back(world: World) -> None:
+    nas, laptop = await world.node("g", GROWN), await world.node("a", GROWN)
+    world.clusters[GROWN].voters.remove(laptop.me.id)
+    await laptop.consensus.stop()
+    await nas.replica.change(Unregister(laptop.me.id))
+    await lock(nas)
+    assert laptop.local_node.membership
+    await laptop.cluster_merge._ask_members(laptop.local_node.membership)
+    assert laptop.services.authenticator.identify("").scope is None
+    restarted = SiteNode(FakeSite(), "a", membership=await laptop.data_folder.membership())
+    assert restarted.services.authenticator.identify("").scope is None
+
+    await nas.replica.change(SetLock(None, nas.replica.state.access_version))
+    await laptop.cluster_merge._ask_members(laptop.local_node.membership)
+    assert laptop.local_node.lock is None
 
 
 @pytest.mark.parametrize("missed_lock", [True, False])
