@@ -117,8 +117,8 @@ class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
     """The notification targets, for clients that don't know `settings`."""
     settings: list[LockSetting] = []
     paused_downloads: int = 0
-    """Unfinished downloads that locking pauses: they were added or changed without a credential, and use a proxy or may
-    replace files."""
+    """Unfinished downloads that locking pauses: they were added or changed without a credential or on a removed node, and
+    use a proxy or may replace files."""
     tokens: list[str]
     confirm: str
 

@@ -180,7 +180,7 @@ class Groups:
         # The user may not even know of the group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, field="options")
-        plan.is_suspect = known.is_anonymous and self.replica.state.lock is not None
+        plan.is_suspect = self.replica.state.lock is not None and self.replica.state.is_unowned(known)
         if plan.is_suspect and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.anonymous_route", id=known.id, field="options")
         self._absorb_twins(plan, known)

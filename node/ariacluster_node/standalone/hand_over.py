@@ -226,6 +226,8 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         commands = tuple(_local_commands(change, own, task, me))
         apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
         task = _with_torrent(state.tasks[own.id], own)  # again, because it may have this link only now
+        if task.spec != cluster.tasks[own.id].spec:
+            task = _with_senders(task, own)
     if own.result and own.result == task.result:
         task = _with_seeding(change, own, task)
         if own.hidden and task.state is own.state and not task.seeding:
@@ -235,6 +237,16 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
     return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
+
+
+def _with_senders(task: Task, own: Task) -> Task:
+    """Return the task with the record of who has changed it here, which a later lock needs."""
+    return replace(
+        task,
+        is_anonymous=task.is_anonymous or own.is_anonymous,
+        vouched_by=tuple(sorted({*task.vouched_by, *own.vouched_by})),
+        is_reviewed=task.is_reviewed and own.is_reviewed,
+    )
 
 
 def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_retried: bool) -> Task:

@@ -8,14 +8,13 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits, RemovedMember
 from ariacluster.domain.settings import needs_owner, sensitive_values, settings_hash, with_defaults_for
-from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import delivery_rules, merge_rules, retry
-from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky
 from ariacluster_node.state.commands import (
     Admit,
     Drain,
@@ -57,6 +56,8 @@ MAX_SKEW_MS = 10_000
 MAX_INVITATIONS = 100
 """Invitations that are kept. Used and expired ones stay, so that a node can say why it refuses them."""
 
+_ENDED = (TaskState.COMPLETED, TaskState.CANCELED)
+
 _ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
 _LOCKED = Refusal("forbidden", "join.locked")
 
@@ -73,18 +74,35 @@ def review_hash(state: ClusterState) -> int:
 
 
 def risky_downloads(state: ClusterState) -> list[Task]:
-    """Return the tasks that locking pauses: unfinished anonymous ones that use a proxy or may replace files."""
-    if state.lock:
-        return []
-    # Failed tasks count, too: a retry of all of them, or a new login for one, would take the stranger's route.
-    unfinished = (task_state for task_state in TaskState if task_state not in (TaskState.COMPLETED, TaskState.CANCELED))
+    """Return the tasks that locking pauses: unfinished unowned ones that use a proxy or may replace files."""
+    # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
+    unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
-    return [task for task in tasks if task.is_anonymous and _is_risky(task)]
+    return [task for task in tasks if is_risky(task.spec) and _needs_review(state, task)]
 
 
-def _is_risky(task: Task) -> bool:
-    has_own_route = not has_same_route(task.spec, TaskSpec(urls=()))
-    return has_own_route or merge_rules.without_replacing(task.spec) != task.spec
+def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
+    """Treat a completed or canceled task that runs again as the lock has treated the unfinished ones. The lock leaves such
+    tasks alone, because there may be very many, and few of them ever run again."""
+    if not state.lock:
+        return
+    for before, after in changes:
+        if before is None or before.state not in _ENDED or after is None or after.state in _ENDED:
+            continue
+        task = state.tasks.get(after.id)
+        if task is None or not _needs_review(state, task):
+            continue
+        # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
+        if not is_risky(before.spec):
+            state.put(msgspec.structs.replace(task, is_reviewed=True))
+        elif task.result and not task.listing:  # It is only delivered, and a pause would download it again.
+            state.put(msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec)))
+        else:
+            state.put(merge_rules.paused_for_review(state, task, at))
+
+
+def _needs_review(state: ClusterState, task: Task) -> bool:
+    return not task.is_reviewed and state.is_unowned(task)
 
 
 def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 from sortedcontainers import SortedDict, SortedList
 
+from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import DAY_S, ClusterSettings
@@ -64,6 +65,13 @@ VALUES = (
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
 _VALUES = attrgetter(*VALUES)
+
+
+def is_risky(spec: TaskSpec) -> bool:
+    """Return whether the download takes a route of its own, such as a proxy, or may replace files."""
+    if spec.options.get("allow-overwrite") == "true" or (spec.group and spec.group.listing.replace_asked_at):
+        return True
+    return bool(spec.options or spec.headers) and not has_same_route(spec, TaskSpec(urls=()))
 
 
 class Mark(NamedTuple):
@@ -213,9 +221,11 @@ class ClusterState:
         """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
         self.begin_proposal()
 
-    def begin_proposal(self, *, is_anonymous: bool = False) -> None:
-        """Start to record the effects of the next proposal. `is_anonymous`: see `Proposal`."""
+    def begin_proposal(self, *, is_anonymous: bool = False, asked_at: str = "") -> None:
+        """Start to record the effects of the next proposal. `is_anonymous`: see `Proposal`. `asked_at`: the node at which a
+        client has asked for it, if any."""
         self._is_anonymous = is_anonymous
+        self._asked_at = asked_at
         self.changes: list[Change] = []
         self.members_changed = False
         self.notes: list[Note] = []
@@ -292,7 +302,7 @@ class ClusterState:
     def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
         """Yield the active and completed tasks that download the same file, in order of submission.
 
-        In a locked cluster, an anonymous task is not among them: a stranger's proxy or mirror may have sent another file.
+        In a locked cluster, an unowned task is not among them: a stranger's proxy or mirror may have sent another file.
         """
         wanted = identities(spec)
         known = [(seqs,) if isinstance(seqs, int) else seqs for key in wanted if (seqs := self._by_link.get(key))]
@@ -300,7 +310,7 @@ class ClusterState:
             return
         for seq in heapq.merge(*(map(reversed, known) if newest_first else known), reverse=newest_first):
             task = self.tasks[self.order[seq]]
-            if self.lock and task.is_anonymous:
+            if self.lock and self.is_unowned(task):
                 continue
             if identities(task.spec).items() & wanted.items():
                 yield task
@@ -343,8 +353,7 @@ class ClusterState:
         before = self.tasks.get(task.id)
         if before is None or before.spec is not task.spec:
             check_indexable(task)
-        if self._is_anonymous and (before is None or before.spec != task.spec):
-            task = msgspec.structs.replace(task, is_anonymous=True)
+            task = self._with_sender(before, task)
         self.changes.append(Change(before, task))
         if before is not None:
             if before.spec is not task.spec:
@@ -357,6 +366,24 @@ class ClusterState:
         if task.assigned_to is not None and (before is None or before.attempt != task.attempt):
             self.assignments += 1
             self._last_assignments[task.assigned_to] = self.assignments
+
+    def _with_sender(self, before: Task | None, task: Task) -> Task:
+        """Return the task with a record of who has added it or changed its spec, if that may have been a stranger."""
+        is_open_request = self._is_anonymous or (self._asked_at and not self.lock)
+        if not is_open_request or (before is not None and before.spec == task.spec):
+            return task
+        if self._is_anonymous:
+            return msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
+        # Nobody can do harm with a plain link, so the downloads of a machine that was replaced stay as they are.
+        if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task.spec):
+            return task
+        nodes = tuple(sorted({*task.vouched_by, self._asked_at}))
+        return msgspec.structs.replace(task, vouched_by=nodes, is_reviewed=False)
+
+    def is_unowned(self, task: Task) -> bool:
+        """Return whether a stranger may have added or changed the task. He is the owner of a node that he has added, so a
+        node's word counts only while it is a member."""
+        return task.is_anonymous or any(node not in self.members for node in task.vouched_by)
 
     def load(self, task: Task) -> None:
         """Add a task without recording a change, for example from a snapshot."""

@@ -113,6 +113,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         reason=message("auth.paused_for_review", id=task.id),
         not_before=0,
         hidden=False,
+        is_reviewed=True,
         # Otherwise the last attempt could still complete the task, and the keepers of a group would follow it.
         outdated_attempt=task.attempt,
         updated_at=at,
@@ -121,7 +122,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
 
 def from_stranger(state: ClusterState, task: Task) -> Task:
     """Return a new task that a stranger may have added, as a locked cluster accepts it."""
-    task = msgspec.structs.replace(task, is_anonymous=True)
+    task = msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
     if not _has_ended(task):
         return paused_for_review(state, task, task.updated_at)
     seeding = Seeding.PAUSED if task.seeding else Seeding.NONE
@@ -157,7 +158,7 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         known = existing.get(task.id)
         if known is not None and known.created_at >= shared_until:
             continue
-        if state.lock or not task.is_anonymous or (known and known.spec == task.spec):
+        if state.lock or not state.is_unowned(task) or (known and known.spec == task.spec):
             restricted.load(task)
         elif known is None:
             restricted.load(from_stranger(state, task))

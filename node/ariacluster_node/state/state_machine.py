@@ -54,7 +54,7 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     """Apply a committed proposal. A proposal id that was applied before changes nothing and returns the same outcomes."""
     if (known := state.recent_proposals.get(proposal.id)) is not None:
         return ApplyResult(known)
-    state.begin_proposal(is_anonymous=proposal.is_anonymous)
+    state.begin_proposal(is_anonymous=proposal.is_anonymous, asked_at=proposal.node if proposal.requested_by else "")
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []
@@ -82,6 +82,7 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
         # A merge must have the same result in any order, and both of its tasks may have data.
         if len(state.changes) > before.changes and not isinstance(command, ImportTask):
             failure_commands.reject_duplicate(state, *state.changes[-1], at)
+            cluster_commands.review_restarts(state, state.changes[before.changes :], at)
     except MemoryError:
         raise  # only this node is affected, so its state would diverge: it must stop
     except Exception as error:

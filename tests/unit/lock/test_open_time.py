@@ -148,6 +148,25 @@ async def test_lock_pauses_anonymous_downloads_with_a_proxy_or_the_right_to_repl
     assert paused.reason.startswith("auth.paused_for_review") and "allow-overwrite" not in paused.spec.options
 
 
+async def test_download_loses_its_owner_with_his_node(site: ServedSite, api: ServedApi, owner: NodeClient) -> None:
+    his = site.apis["beta"]
+    async with NodeClient(his.url, token=his.node.services.owner_token) as stranger:
+        replacing = await stranger.submit(TaskCreate(url=f"{LINK}1", options={"allow-overwrite": "true"}))
+        await stranger.submit(TaskCreate(urls=[f"{MIRROR}/file", f"{LINK}2"]))
+        await stranger.submit(TaskCreate(url=f"{LINK}3"))
+        edited = await owner.submit(TaskCreate(url=f"{LINK}4"))
+        await stranger.edit(edited.id, TaskPatch(options={"all-proxy": PROXY}))
+    await owner.edit(edited.id, TaskPatch(max_attempts=2))
+    assert (await owner.lock_plan()).paused_downloads == 0
+    await site.commit(Unregister(his.node.me.id))
+    await lock(owner)
+    assert [api.node.task(task.id).state for task in (replacing, edited)] == ["paused", "paused"]
+    admin = owner.with_token(api.node.services.owner_token)
+    await admin.submit(TaskCreate(url=f"{LINK}2"))
+    with pytest.raises(Duplicate):
+        await admin.submit(TaskCreate(url=f"{LINK}3"))
+
+
 async def test_download_from_a_strangers_mirror_does_not_stand_in_for_a_later_one(
     api: ServedApi, owner: NodeClient, stranger: NodeClient
 ) -> None:

@@ -181,3 +181,13 @@ def test_merge_of_an_open_cluster_brings_only_anonymous_downloads_paused(spec: T
     cluster.apply(*export_commands(restrict_import(laptop.state, cluster.state.tasks, 0), "open"))
     assert cluster.state.tasks["own"].state is TaskState.PENDING
     assert_waits_for_review(cluster)
+
+
+def test_open_cluster_learns_that_a_merged_edit_was_anonymous() -> None:
+    cluster = CopyCluster("ab")
+    cluster.apply(c.Submit("t", TaskSpec(urls=LINK)), DOWNLOAD[0])
+    laptop = Laptop(cluster)
+    laptop.apply(edit(laptop.task, options={"all-proxy": "http://thief"}), credential=ANONYMOUS)
+    cluster.apply(c.SetLock(None, cluster.state.access_version), edit(cluster.task, max_attempts=2))
+    laptop.hand_over()
+    assert cluster.task.spec.options and cluster.task.is_anonymous
