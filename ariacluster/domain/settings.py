@@ -56,7 +56,8 @@ class Setting(NamedTuple):
     least: float = 0
     most: float = 2**53
     is_sensitive: bool = False
-    """It directs traffic, files or secrets. Locking the cluster shows it, and resets it unless an owner has set it."""
+    """It directs traffic, files or secrets, silences notifications, or removes nodes or downloads. Locking the cluster shows
+    it, and resets it unless an owner has set it."""
     needs_owner: bool = False
     """Only an owner or `admin` may change it, in an open cluster too."""
 
@@ -88,7 +89,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     notify: Annotated[
         str, Setting("where to send notifications: https://, ntfy:// or mailto:// URLs", "text", is_sensitive=True)
     ] = ""
-    notify_on: Annotated[str, Setting("kinds of events that are sent", "text")] = "task_completed,task_failed,node_lost"
+    notify_on: Annotated[str, Setting("kinds of events that are sent", "text", is_sensitive=True)] = (
+        "task_completed,task_failed,node_lost"
+    )
     origin_connections: Annotated[
         int, Setting("connections of all nodes to one server; 0: unlimited", most=1_000_000)
     ] = 0
@@ -114,7 +117,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     forget_after: Annotated[
         float | None,
         Setting(
-            "an offline node is removed from the cluster after this time", "duration", least=60, most=MAX_FORGET_AFTER_S
+            "an offline node is removed from the cluster after this time",
+            "duration",
+            least=60,
+            most=MAX_FORGET_AFTER_S,
+            is_sensitive=True,
         ),
     ] = None
     max_downloads: Annotated[int, Setting("parallel downloads of all nodes together; 0: one for each slot")] = 0
@@ -153,7 +160,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = ""
     keep_finished: Annotated[
-        int, Setting("finished downloads that stay in the list; the oldest are removed, but not their files; 0: all")
+        int,
+        Setting(
+            "finished downloads that stay in the list; the oldest are removed, but not their files; 0: all",
+            is_sensitive=True,
+        ),
     ] = 10_000
     rpc_options: dict[str, str] = {}
     """aria2 options that RPC clients have set for all downloads that they add. Their secrets are encrypted."""
@@ -210,9 +221,11 @@ RPC_OPTION = "rpc_options."
 
 
 def sensitive_values(settings: ClusterSettings) -> dict[str, str]:
-    """Return the settings that direct traffic, files or secrets and differ from their defaults, by name."""
+    """Return the sensitive settings that differ from their defaults, by name. See `Setting.is_sensitive`."""
     changed = settings.changed_fields(ClusterSettings())
-    values = {name: getattr(settings, name) for name in changed if name in SETTINGS and SETTINGS[name].is_sensitive}
+    values = {
+        name: str(getattr(settings, name)) for name in changed if name in SETTINGS and SETTINGS[name].is_sensitive
+    }
     return values | {RPC_OPTION + name: value for name, value in sorted(settings.rpc_options.items())}
 
 

@@ -94,14 +94,14 @@ class LockMember(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockSetting(msgspec.Struct, frozen=True, kw_only=True):
-    """A setting that directs traffic, files or secrets, and differs from its default."""
+    """A setting with which a stranger could do lasting harm, and that differs from its default."""
 
     name: str
     """The default options of aria2 clients are named `rpc_options.NAME`."""
     value: str
     """Without its secrets."""
     reset: bool
-    """Whether locking resets it, because no owner has set it."""
+    """Whether locking resets it, because no owner of a current node has set it."""
 
 
 class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):

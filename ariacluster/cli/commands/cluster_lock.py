@@ -99,7 +99,7 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
         lines.append(to_text(message("account.paused_downloads", n=plan.paused_downloads)))
     if reset := [setting for setting in plan.settings if setting.reset]:
         lines.append(
-            "These settings are reset, because no owner has set them. "
+            "These settings are reset, because they were set without an owner's rights, or on a node that was removed. "
             "Set yours again afterwards, with `ariacluster settings set NAME=VALUE` or in your aria2 client:"
         )
         lines += [f"  {setting.name} = {setting.value}" for setting in reset]

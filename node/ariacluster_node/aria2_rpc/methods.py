@@ -283,10 +283,14 @@ class Aria2Methods:
         wanted = aria2_options.normalized(options or {})
         task_id = self._new_id(wanted.get("gid", "").lower())
         urls: list[str] = source.get("urls", [])
+        may_be_stranger = self._services.submissions.may_be_stranger
         if repeats := await self._find_repeated(urls, wanted):
+            if may_be_stranger:
+                raise RpcError("Stored secrets need the other nodes, which are out of reach. Enter the secrets again.")
             request = self._services.submissions.request_of(repeats)
             urls[:], wanted = aria2_options.restore_secrets(urls, wanted, repeats, request)
-        merged = self._global_options.add_to(wanted, urls, is_admin=_IS_ADMIN.get(), is_retry=repeats is not None)
+        is_admin = _IS_ADMIN.get() and not may_be_stranger
+        merged = self._global_options.add_to(wanted, urls, is_admin=is_admin, is_retry=repeats is not None)
         fields = aria2_options.task_fields(merged, has_checksums=not urls or urls[0].startswith("magnet:"))
         place, paths = path_fields(wanted, self._replica.state, has_names=names_its_files(urls, merged))
         create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)

@@ -277,6 +277,8 @@ class ClusterStatus:
         consequences.append("recover.others")
         if self._local_node.access.lock:
             consequences.append(message("recover.lock", node=me))
+        elif self._local_node.lock is None:  # A password in this node's settings would lock the new cluster.
+            consequences.append(message("recover.open", node=me))
         return RecoveryResource(
             confirm=membership.cluster_id,
             missing=missing,

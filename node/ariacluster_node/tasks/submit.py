@@ -46,7 +46,8 @@ from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.file_commands import MAX_SOURCES
-from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.state.replica import CREDENTIAL, IS_TRUSTED, MAX_IN_FLIGHT, Replica
+from ariacluster_node.system.access import ANONYMOUS
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget
@@ -210,6 +211,12 @@ class Submissions:
         """Return what was submitted, with its passwords. Not for responses."""
         return self._credentials.decrypt(task.spec)
 
+    @property
+    def may_be_stranger(self) -> bool:
+        """Whether the current request has no credential, and this node can't know if the cluster is still open. Valid after
+        `Replica.sync_for_write`."""
+        return self._replica.standalone and CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get()
+
     async def relink(self, task: Task, request: RelinkRequest, *, by_admin: bool) -> None:
         """Give a task another link to the same file. A new link gets the stored secrets only `by_admin`, and only on the same
         server: anybody else could point it at a private page there, and read the response."""
@@ -222,7 +229,8 @@ class Submissions:
         def command() -> Relink:
             current = self._replica.state.tasks.get(task.id, task)
             old = self.request_of(current)
-            drops_secrets = not by_admin and not set(urls) <= set(old.urls)
+            is_admin = by_admin and not self.may_be_stranger
+            drops_secrets = not is_admin and not set(urls) <= set(old.urls)
             spec = with_links(old, urls, drops_secrets=drops_secrets)
             spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
             stored = self._encrypt(spec, current, entered)

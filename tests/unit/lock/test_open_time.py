@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
+from ariacluster.credential_detection import secret_fields
 from ariacluster.domain.errors import Conflict, Duplicate, Forbidden, InvalidInput, Unauthorized
 from ariacluster.domain.settings import SETTINGS, ClusterSettings
 from ariacluster.protocol.groups import GroupCreate
@@ -32,11 +33,11 @@ MIRROR, PROXY, LINK = "http://mirror.example", "http://proxy.example:3128", "htt
 
 HARMLESS = {
     "strategy", "speed_limit", "slow_speed_limit", "slow_mode", "slow_hours", "slow_mode_until", "upload_limit", "data_cap",
-    "data_cap_day", "relay", "time_zone", "notify_on", "origin_connections", "origin_limits", "min_free", "max_attempts",
-    "retry_delay", "max_retry_delay", "stall_timeout", "node_timeout", "forget_after", "max_downloads", "slots",
-    "keep_finished",
+    "data_cap_day", "relay", "time_zone", "origin_connections", "origin_limits", "min_free", "max_attempts",
+    "retry_delay", "max_retry_delay", "stall_timeout", "node_timeout", "max_downloads", "slots",
 }  # fmt: skip
-"""These settings change when and how fast something happens, but not where traffic, files or secrets go."""
+"""These settings change when and how fast something happens, but not where traffic, files or secrets go. They remove
+and hide nothing."""
 
 
 @pytest.fixture
@@ -95,6 +96,21 @@ async def test_lock_shows_sensitive_settings_and_keeps_only_those_of_owners(
     state = api.node.replica.state
     assert state.settings == ClusterSettings(hf_endpoint=MIRROR, speed_limit=5000, rpc_options={"seed-ratio": "2.0"})
     assert not state.notified
+
+
+async def test_lock_resets_a_strangers_settings_that_remove_or_silence(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    await stranger.update_settings(SettingsPatch(forget_after=60, keep_finished=50, notify_on="node_lost"))
+    assert ("keep_finished", "50") in [(setting.name, setting.value) for setting in (await owner.lock_plan()).settings]
+    await lock(owner)
+    assert api.node.replica.state.settings == ClusterSettings()
+
+
+async def test_recovery_says_that_the_new_cluster_is_open(api: ServedApi, owner: NodeClient) -> None:
+    assert "recover.open" in api.node.services.cluster_status.recovery().consequence_codes
+    await lock(owner)
+    assert "recover.open" not in api.node.services.cluster_status.recovery().consequence_codes
 
 
 async def test_owner_adopts_a_setting_by_setting_it_again(owner: NodeClient, stranger: NodeClient) -> None:
@@ -190,6 +206,32 @@ async def test_group_with_a_strangers_proxy_does_not_stand_in_for_a_later_one(
     await lock(owner)
     with pytest.raises(InvalidInput, match="before the lock"):
         await owner.with_token(api.node.services.owner_token).add_group(GroupCreate(name="films", text=LINK))
+
+
+async def test_node_without_a_leader_gives_stored_secrets_only_to_its_owner(
+    site: ServedSite, owner: NodeClient
+) -> None:
+    laptop = site.apis["beta"]
+    create = TaskCreate(url=LINK, headers=["Cookie: a=b"], node="beta", paused=True, force=True)
+    task, other = [(await owner.submit(create)).id for _ in range(2)]
+    await set_rpc_options(owner, {"http-passwd": "word"})
+    private = [f"{LINK}/keys"]
+    async with NodeClient(laptop.url) as stranger:
+        assert (await stranger.relink(other, private)).secrets, "the leader has confirmed that the cluster is open"
+        site.consensus.cut(laptop.node.me.id)
+        await until(lambda: laptop.node.replica.standalone, within_s=20)
+
+        async def rpc(*arguments: Any) -> Any:
+            async with aiohttp.request("POST", f"{laptop.url}/jsonrpc", json=call(*arguments)) as response:
+                return await response.json(content_type=None)
+
+        placeholder = {"header": (await rpc("aria2.getOption", task))["result"]["header"]}
+        assert "Enter the secrets again" in (await rpc("aria2.addUri", [LINK], placeholder))["error"]["message"]
+        assert not secret_fields(laptop.node.task((await rpc("aria2.addUri", private))["result"]).spec)
+        await rpc("aria2.changeUri", other, 1, [], [f"{LINK}/more"])
+        assert not secret_fields(laptop.node.task(other).spec)
+        assert (await stranger.with_token(laptop.node.services.owner_token).relink(task, private)).secrets
+        assert not (await stranger.relink(task, [f"{LINK}/more"])).secrets
 
 
 async def test_node_with_a_password_never_serves_its_open_cluster(
