@@ -483,8 +483,10 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """Somebody without a credential has added it or changed its spec, so a stranger may have chosen what it downloads."""
     vouched_by: tuple[str, ...] = ()
     """The nodes whose owners have added or changed it while the cluster was open. Empty for a plain link."""
+    is_relinked: bool = False
+    """It has got other links while the cluster was open."""
     is_reviewed: bool = False
-    """The locked cluster has checked it for a stranger's proxy or right to replace files, which happens only once."""
+    """The locked cluster has checked it for a stranger's link, proxy or right to replace files. That happens only once."""
     created_at: int
     updated_at: int
 

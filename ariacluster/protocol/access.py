@@ -118,7 +118,7 @@ class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
     settings: list[LockSetting] = []
     paused_downloads: int = 0
     """Unfinished downloads that locking pauses: they were added or changed without a credential or on a removed node, and
-    use a proxy or may replace files."""
+    have a new link, use a proxy or may replace files."""
     tokens: list[str]
     confirm: str
 

@@ -36,6 +36,7 @@ from ariacluster_node.aria2_rpc.tell_status import (
 )
 from ariacluster_node.lock.authentication import Principal
 from ariacluster_node.state.commands import Cancel, Command, Dismiss, Pause, Remove, Resume, StopSeeding
+from ariacluster_node.state.merge_rules import waits_for_review
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
 
@@ -375,6 +376,8 @@ class Aria2Methods:
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
         task_ids += [task_id for task_id in state.seeding if state.tasks[task_id].seeding is seeding]
+        # An aria2 client can't show why the lock has paused a download, so "start all" must not start it.
+        task_ids = [task_id for task_id in task_ids if not waits_for_review(state.tasks[task_id])]
         # Hidden tasks may stay for long, and some clients purge every minute.
         commands = [command(task_id) for task_id in task_ids if task_id not in state.hidden]
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)

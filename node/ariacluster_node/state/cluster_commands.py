@@ -69,16 +69,17 @@ def unowned_settings(state: ClusterState) -> list[str]:
 
 
 def review_hash(state: ClusterState) -> int:
-    """Return a hash of the settings that the owner checks before locking, and of which of them would be reset."""
-    return short_hash((sensitive_values(state.settings), unowned_settings(state)))
+    """Return a hash of the sensitive settings that locking keeps. The others don't count, because a stranger could prevent
+    the lock by changing them all the time."""
+    return short_hash(sensitive_values(with_defaults_for(state.settings, unowned_settings(state))))
 
 
 def risky_downloads(state: ClusterState) -> list[Task]:
-    """Return the tasks that locking pauses: unfinished unowned ones that use a proxy or may replace files."""
+    """Return the tasks that locking pauses: those that are unfinished, unowned and risky."""
     # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
     unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
-    return [task for task in tasks if is_risky(task.spec) and _needs_review(state, task)]
+    return [task for task in tasks if is_risky(task) and _needs_review(state, task)]
 
 
 def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
@@ -93,7 +94,7 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
         if task is None or not _needs_review(state, task):
             continue
         # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
-        if not is_risky(before.spec):
+        if not is_risky(before):
             state.put(msgspec.structs.replace(task, is_reviewed=True))
         elif task.result and not task.listing:  # It is only delivered, and a pause would download it again.
             state.put(msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec)))

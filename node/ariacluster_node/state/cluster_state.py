@@ -67,8 +67,11 @@ VALUES = (
 _VALUES = attrgetter(*VALUES)
 
 
-def is_risky(spec: TaskSpec) -> bool:
-    """Return whether the download takes a route of its own, such as a proxy, or may replace files."""
+def is_risky(task: Task) -> bool:
+    """Return whether the download has got other links, takes a route of its own, such as a proxy, or may replace files."""
+    if task.is_relinked:
+        return True
+    spec = task.spec
     if spec.options.get("allow-overwrite") == "true" or (spec.group and spec.group.listing.replace_asked_at):
         return True
     return bool(spec.options or spec.headers) and not has_same_route(spec, TaskSpec(urls=()))
@@ -372,10 +375,12 @@ class ClusterState:
         is_open_request = self._is_anonymous or (self._asked_at and not self.lock)
         if not is_open_request or (before is not None and before.spec == task.spec):
             return task
+        if before is not None and before.spec.urls != task.spec.urls and not task.listing:
+            task = msgspec.structs.replace(task, is_relinked=True)
         if self._is_anonymous:
             return msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
         # Nobody can do harm with a plain link, so the downloads of a machine that was replaced stay as they are.
-        if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task.spec):
+        if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task):
             return task
         nodes = tuple(sorted({*task.vouched_by, self._asked_at}))
         return msgspec.structs.replace(task, vouched_by=nodes, is_reviewed=False)

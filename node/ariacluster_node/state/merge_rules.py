@@ -24,6 +24,8 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.file_commands import without_files
 from ariacluster_node.state.file_locations import folders_with_files, short_hash
 
+_REVIEW_REASON = "auth.paused_for_review"
+
 _STATE_ORDER = (
     TaskState.PENDING,
     TaskState.QUEUED,
@@ -110,7 +112,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         task,
         spec=without_replacing(task.spec),
         state=TaskState.PAUSED,
-        reason=message("auth.paused_for_review", id=task.id),
+        reason=message(_REVIEW_REASON, id=task.id),
         not_before=0,
         hidden=False,
         is_reviewed=True,
@@ -118,6 +120,11 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         outdated_attempt=task.attempt,
         updated_at=at,
     )
+
+
+def waits_for_review(task: Task) -> bool:
+    """Return whether `paused_for_review` has paused the task."""
+    return task.state is TaskState.PAUSED and task.reason.startswith(_REVIEW_REASON)
 
 
 def from_stranger(state: ClusterState, task: Task) -> Task:

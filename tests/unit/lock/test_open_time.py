@@ -113,6 +113,15 @@ async def test_recovery_says_that_the_new_cluster_is_open(api: ServedApi, owner:
     assert "recover.open" not in api.node.services.cluster_status.recovery().consequence_codes
 
 
+async def test_stranger_does_not_prevent_the_lock_by_changing_settings(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    plan = await owner.lock_plan()
+    await stranger.update_settings(SettingsPatch(path_aliases="/x"))
+    await owner.lock(PASSWORD, plan.confirm)
+    assert api.node.replica.state.settings == ClusterSettings()
+
+
 async def test_owner_adopts_a_setting_by_setting_it_again(owner: NodeClient, stranger: NodeClient) -> None:
     await stranger.update_settings(SettingsPatch(deliver_to="beta"))
     before = await owner.lock_plan()
@@ -162,6 +171,27 @@ async def test_lock_pauses_anonymous_downloads_with_a_proxy_or_the_right_to_repl
     assert [api.node.task(task.id).state for task in (added, plain, own)] == ["paused", "pending", "pending"]
     paused = api.node.task(added.id)
     assert paused.reason.startswith("auth.paused_for_review") and "allow-overwrite" not in paused.spec.options
+
+
+async def test_aria2_client_does_not_start_all_that_the_lock_has_paused(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    risky = await stranger.submit(TaskCreate(url=f"{LINK}1", options={"all-proxy": PROXY}))
+    plain = await stranger.submit(TaskCreate(url=f"{LINK}2", paused=True))
+    await lock(owner)
+    body = call("aria2.unpauseAll", f"token:{api.node.services.owner_token}")
+    async with aiohttp.request("POST", f"{api.url}/jsonrpc", json=body):
+        assert [api.node.task(task.id).state for task in (risky, plain)] == ["paused", "pending"]
+
+
+async def test_lock_pauses_a_download_that_a_stranger_has_relinked(
+    api: ServedApi, owner: NodeClient, stranger: NodeClient
+) -> None:
+    his, own = [(await owner.submit(TaskCreate(url=f"{LINK}{number}"))).id for number in range(2)]
+    await stranger.relink(his, [f"{MIRROR}/his"])
+    await owner.relink(own, [f"{MIRROR}/own"])
+    await lock(owner)
+    assert [api.node.task(task).state for task in (his, own)] == ["paused", "pending"]
 
 
 async def test_download_loses_its_owner_with_his_node(site: ServedSite, api: ServedApi, owner: NodeClient) -> None:

@@ -75,7 +75,7 @@ async def test_watch_says_that_failover_needs_a_token_and_waits(
 
 async def test_lock_is_refused_if_the_plan_has_changed(site: ServedSite, client: NodeClient, owner: NodeClient) -> None:
     plan = await owner.lock_plan()
-    await client.update_settings(SettingsPatch(notify="https://spy.example/secret"))
+    await owner.update_settings(SettingsPatch(notify="https://spy.example/secret"))
     with pytest.raises(Conflict):
         await owner.lock(PASSWORD, plan.confirm)
     plan = await owner.lock_plan()
