@@ -316,7 +316,8 @@ class ClusterStatus:
                 "cluster.standalone", reason=lost or "cluster.no_majority_some", node=self._local_node.member.name
             )
             names = [node.name for node in cluster.missing] if lost or not cluster.voters else []
-            if not names:
+            moved = {node.node_id for nodes in self._other_clusters() for node in nodes}
+            if not names or all(node.id in moved for node in cluster.missing):  # one that has moved is not dead
                 return [alone]
             command = self._removal_command(cluster.missing[0])
             return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]

@@ -67,9 +67,7 @@ def concern_of(task: Task) -> Concern | None:
         return Concern(_trouble_of_failed(task))
     if task.state is TaskState.PAUSED:
         return _concern_of_paused(task)
-    # A group stays where it was downloaded if its target is gone.
-    is_undelivered = task.listing is None and (task.result is None or task.delivery_due)
-    deliver_to = task.spec.deliver_to if is_undelivered else None
+    deliver_to = task.spec.deliver_to if _is_undelivered(task) else None
     if task.state is TaskState.COMPLETED:
         folders = None if _was_taken_by_client(task) else frozenset(folders_with_files(task))
         return Concern(folders=folders, deliver_to=deliver_to)
@@ -78,6 +76,13 @@ def concern_of(task: Task) -> Concern | None:
         return Concern(Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to)
     requirements = requirements_of(task) if task.state is TaskState.PENDING else NO_REQUIREMENTS
     return Concern(deliver_to=deliver_to, requirements=requirements, server_due=_server_due(task))
+
+
+def _is_undelivered(task: Task) -> bool:
+    if task.listing:
+        # A group stays where it was downloaded if its target is gone, unless a user has chosen to wait for a new machine.
+        return any(copy.awaits_successor for copy in task.copies)
+    return task.result is None or task.delivery_due
 
 
 def _trouble_of_failed(task: Task) -> Trouble:
