@@ -137,8 +137,8 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         answers = [await get(stranger, laptop, "/ui/state", WEB_APP) for _ in range(2)]
         assert sorted(answers) in ([0, 403], [403, 403])
         await only_announced(lab, cafe[1], stranger)
-        [problem] = (await laptop.status())["problems"]
-        assert "cluster home" in problem
+        private, waiting_task = (await laptop.status())["problems"]
+        assert "cluster home" in private and "without a suitable node" in waiting_task
 
         await laptop.kill()
         await start_laptop(laptop)

@@ -207,7 +207,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
             return all(table.keys() == {finished, running, alone, later, unseen} for table in tables)
 
         await lab.until(united, "all nodes have all tasks")
-        assert (await survivor.status())["problems"] == []
+        assert (await survivor.status())["problem_codes"] == ["attention.count"], "only the task that no node can take"
 
 
 async def test_cluster_recovered_during_a_partition_reunites() -> None:

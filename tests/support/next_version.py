@@ -34,6 +34,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     version: int = 1
     requested_by: str = ""
     credential: bytes | None = None
+    is_anonymous: bool = False
 
 
 # Patch before importing anything that is derived from the commands.

@@ -2,8 +2,10 @@
 
 import asyncio
 import base64
+import itertools
 import json
 import socket
+import time
 import xmlrpc.client
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -17,6 +19,7 @@ from aiohttp import web
 
 from tests.support import nodes, ports
 from tests.support.nodes import Node
+from tests.support.processes import until
 from tests.support.servers import serving
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
@@ -134,7 +137,7 @@ async def test_rpc_port_serves_only_the_rpc(tmp_path: Path) -> None:
             assert b"enabledFeatures" in await send(session, f"127.0.0.1:{port}", transport, call)
 
 
-async def test_wrong_secrets_count_per_client(tmp_path: Path) -> None:
+async def test_wrong_secrets_of_all_new_addresses_count_together(tmp_path: Path) -> None:
     def call(secret: str) -> dict[str, Any]:
         return VERSION | {"params": [f"token:{secret}"]}
 
@@ -151,13 +154,22 @@ async def test_wrong_secrets_count_per_client(tmp_path: Path) -> None:
             for address in (node.address, f"127.0.0.1:{port}")
             for how in ("post", "jsonp", "socket", "xml")
         ]
-        answers = await asyncio.gather(*(send(guesser, *way, call(f"guess {n}")) for n, way in enumerate(ways * 10)))
-        assert sum(b"Unauthorized" in answer for answer in answers) == 5
+        assert b"enabledFeatures" in await send(owner, node.address, "post", call("hidden"))
+        started, numbers, checked = time.monotonic(), itertools.count(), 0
+
+        async def six_are_checked() -> bool:
+            nonlocal checked
+            answers = await asyncio.gather(*(send(guesser, *way, call(f"guess {next(numbers)}")) for way in ways))
+            checked += sum(b"Unauthorized" in answer for answer in answers)
+            return checked >= 6
+
+        await until(six_are_checked, "the delay has grown to eight seconds", timeout=60)
+        assert checked == 6 and time.monotonic() - started >= 1 + 2 + 4
+        guesses = [call("a"), call("b"), multicall(*map(call, "cdefg"), call("hidden")), call("hidden")]
+        assert b"enabledFeatures" not in await send(batcher, node.address, "post", guesses)
         for way in ways:
             assert b"enabledFeatures" not in await send(guesser, *way, call("hidden")), "it is not even compared"
             assert b"enabledFeatures" in await send(owner, *way, call("hidden"))
-        guesses = [call("a"), call("b"), multicall(*map(call, "cdefg"), call("hidden")), call("hidden")]
-        assert b"enabledFeatures" not in await send(batcher, node.address, "post", guesses)
         await node.process.wait_for_text("short RPC secret")
 
 

@@ -35,6 +35,9 @@ PUBLIC = {
 
 Headers = Mapping[str, str]
 
+KNOWN_GUESSER = "127.0.0.9"
+"""An address that has logged in, and so doesn't share its delay with the new addresses of other tests."""
+
 
 class Answer(NamedTuple):
     status: int
@@ -111,6 +114,9 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
             made = Site(f"http://127.0.0.1:{node.ui_port}", http, owner)
             await made.lock()
             await made.call("GET /healthz", {})  # a browser would get "Starting …" until the web app runs
+            for address in ("127.0.0.1", KNOWN_GUESSER):
+                async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(address, 0))) as known:
+                    await made._replace(http=known).log_in()
             yield made
     finally:
         await node.stop()
@@ -199,7 +205,7 @@ async def test_wrong_guesses_do_not_delay_a_known_visitor(site: Site) -> None:
 
 async def test_wrong_old_passwords_do_not_delay_a_known_visitor(site: Site) -> None:
     login, form = await site.log_in(), {"current": "a guess", "password": PASSWORD, "repeated": PASSWORD}
-    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.3", 0))) as http:
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(KNOWN_GUESSER, 0))) as http:
         guesses = [await site._replace(http=http).call("POST /password", login, **form) for _ in range(8)]
     assert {guess.status for guess in guesses} == {401, 429}
     await site.log_in()

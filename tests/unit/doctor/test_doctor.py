@@ -316,7 +316,7 @@ def test_no_discovered_node_is_a_warning() -> None:
         sent=[ETHERNET], announcements=[announce(node_info(ME, "me")), announce(node_info(), 0, True)]
     )
     findings = multicast.evaluate_discovery(result, "home", ME)
-    assert_finding(findings, "warning", "Found no other node", "5353", "--join")
+    assert_finding(findings, "warning", "Found no other node", "5353", "ariacluster join HOST")
 
 
 def test_discovery_is_not_reported_if_multicast_does_not_work() -> None:

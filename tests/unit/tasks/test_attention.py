@@ -1,12 +1,13 @@
 """Which downloads need attention, and their count, filter and action."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import CopyState, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, Trouble
+from ariacluster.domain.task import Copy, CopyState, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, Trouble
 from ariacluster.messages import message
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.scheduler import attention
@@ -131,6 +132,14 @@ def test_pause_with_a_reason_needs_attention() -> None:
     paused = Task(id="t", spec=TaskSpec(urls=()), seq=1, state=TaskState.PAUSED, created_at=0, updated_at=0)
     assert attention.concern_of(paused) is None
     assert attention.concern_of(replace(paused, reason="why")) == attention.Concern(Trouble.HELD)
+
+
+def test_folder_that_waits_for_a_new_machine_has_a_target_to_check() -> None:
+    spec = TaskSpec(urls=(), deliver_to="nas", group=Mock())
+    group = Task(id="t", spec=spec, seq=1, state=TaskState.DELIVERING, created_at=0, updated_at=0)
+    keeper = Copy(folder=NAS, state=CopyState.PARTIAL, awaits_successor=True)
+    assert attention.concern_of(group) == attention.Concern()
+    assert attention.concern_of(replace(group, copies=(keeper,))) == attention.Concern(deliver_to="nas")
 
 
 async def test_retry_helps_lost_and_failed_downloads_and_advises_on_the_others(home: Home) -> None:

@@ -118,6 +118,7 @@ class TestNodes:
 
     async def test_error_of_the_node_is_shown_in_the_dialog(self, cluster: BusySite, visitor: Visitor) -> None:
         node = cluster.nodes[1].me
+        cluster.site.consensus.voters.remove(node.id)  # nothing here would take its vote
         await visitor.open("/nodes")
         await visitor.emit(NodeCards, "action", {"action": "remove", "id": node.id})
         await visitor.emit(Dialog, "confirm", {"force": False})
