@@ -177,7 +177,9 @@ class Witness:
                     assert (
                         row.state is after.state or (row.state, after.state) in EDGES or after.state is TaskState.FAILED
                     )
-                    self._worth_telling.update(copy_rules.judge(command, row, after, self._members))
+                    judged = _without_sender(Change(row, after), proposal).after
+                    assert judged is not None
+                    self._worth_telling.update(copy_rules.judge(command, row, judged, self._members))
                     rows[row.id] = after
                     self._follow_duplicate(row, after, changes, rows)
                 continue
@@ -187,7 +189,7 @@ class Witness:
                 continue
             change = next(changes)
             assert change.before == row
-            self._judge(command, change, proposal.at, rows)
+            self._judge(command, _without_sender(change, proposal), proposal.at, rows)
             if name := _expected_event(command, change):
                 self._worth_telling[name] += 1
             if change.after is None:
@@ -666,3 +668,16 @@ def expected_refusal(
         case Remove() | SetCheckpoint() | SetFileInfo():
             allowed = True
     return None if allowed else "invalid_transition"
+
+
+def _without_sender(change: Change, proposal: Proposal) -> Change:
+    """Check that only a client's change of the spec is recorded for the lock, and return the change without that record."""
+    before, after = change
+    if after is None:
+        return change
+    nodes, was_relinked = (before.vouched_by, before.is_relinked) if before else ((), False)
+    if not proposal.requested_by or (before and before.spec == after.spec):
+        return change
+    assert set(after.vouched_by) == {*nodes, proposal.node} or not (before or after.vouched_by)
+    assert after.is_relinked == (was_relinked or bool(before and before.spec.urls != after.spec.urls))
+    return Change(before, msgspec.structs.replace(after, vouched_by=nodes, is_relinked=was_relinked))
