@@ -237,7 +237,10 @@ class LocalTable:
         state.history = history
         pairs = zip(proposal.commands, applied.outcomes, strict=True)
         accepted = [command for command, outcome in pairs if outcome is None]
-        self._started.update(command.task for command in accepted if isinstance(command, Submit | Assign | RunControl))
+        self._started.update(command.task for command in accepted if isinstance(command, Assign | RunControl))
+        # A client may repeat a `Submit` that the cluster already has. That changes nothing, so the task stays the cluster's.
+        submitted = {command.task for command in accepted if isinstance(command, Submit)}
+        self._started.update(after.id for _, after in applied.changes if after and after.id in submitted)
         dismissed = {command.task for command in accepted if isinstance(command, Dismiss)}
         for change in applied.changes:
             self._record(change, dismissed)
