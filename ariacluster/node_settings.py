@@ -35,7 +35,10 @@ TYPE_NAMES = {
 }
 """Names of msgspec's types in error messages."""
 
-NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG"})
+TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
+"""This environment variable says that the node runs only for the length of one command."""
+
+NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG", "TEMPORARY_NODE"})
 """`ARIACLUSTER_*` variables that are read elsewhere."""
 
 PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "password_file", "join_secret_file")

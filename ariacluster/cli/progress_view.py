@@ -31,6 +31,7 @@ from ariacluster.cli.task_view import kept_notes, known_size, locations, next_st
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
+from ariacluster.node_settings import TEMPORARY_NODE
 from ariacluster.protocol.resources import TaskResource
 
 SMOOTHING = 0.25
@@ -43,9 +44,6 @@ FINISHED_NAME, FINISHED_NODE = 60, 20
 
 MAX_IDS = 3
 """Number of task ids that the final message repeats."""
-
-TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
-"""Environment variable that `scripts/run` sets if the node stops together with this command."""
 
 ORDER = {"downloading": 0, "delivering": 1, "completed": 1, "queued": 2, "paused": 3, "pending": 4}
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TypeVar
@@ -10,6 +11,7 @@ from ariacluster.cli.commands.up_doctor import find
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
+from ariacluster.node_settings import TEMPORARY_NODE
 
 T = TypeVar("T")
 
@@ -39,6 +41,7 @@ async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNod
             stdout=log,
             stderr=log,
             start_new_session=True,
+            env=os.environ | {TEMPORARY_NODE: "1"},
         )
         async with stopped_afterwards(process):
             working = asyncio.create_task(_when_running(process.pid, work))

@@ -16,7 +16,7 @@ from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
 from ariacluster.messages import to_text
-from ariacluster.node_settings import Settings
+from ariacluster.node_settings import TEMPORARY_NODE, Settings
 from ariacluster.protocol.allowed_networks import Admission, is_this_machine, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster.protocol.https import ServerCertificate
@@ -303,6 +303,7 @@ class Node:
             # A separate resolver, so that these lookups leave room for those of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
             attached_networks=attached_networks if self._may_be_private else None,
+            is_temporary=TEMPORARY_NODE in os.environ,
         )
         self._wiring = Wiring(
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions

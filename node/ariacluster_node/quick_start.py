@@ -11,13 +11,13 @@ from typing import NoReturn
 from ariacluster.cli.command_groups import LazyCommand
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
-from ariacluster.cli.progress_view import TEMPORARY_NODE
 from ariacluster.cli.run import SIGNALS
 from ariacluster.cli.temporary_node import NodeEnded, own_command, stopped_afterwards, with_temporary_node
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.node_settings import TEMPORARY_NODE
 
 HELP = """\
 Usage: scripts/run [OPTIONS] [URL ...]

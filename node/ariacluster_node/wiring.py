@@ -144,6 +144,8 @@ class Adapters:
     """See `LocalhostLinks`."""
     attached_networks: Callable[[], list[AttachedNetwork]] | None = None
     """See `HomeNetworks`."""
+    is_temporary: bool = False
+    """See `NodeInfo.temporary`."""
     network: Network = field(default_factory=lambda: Network(Resolver().addresses))
     balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
     """The downloader must use the same `network` and `balancer`."""
@@ -271,6 +273,7 @@ class Wiring:
             current_address=adapters.current_address,
             current_kind=adapters.current_kind,
             invited=settings.only_joins,
+            is_temporary=adapters.is_temporary,
             expects_lock=any([settings.password, settings.join_secret, *settings.join_codes.values()]),
         )
         self.join_requests = JoinRequests(self.local_node, replica, self.discovered, clock, settings.join_secret)

@@ -121,6 +121,10 @@ async def sync(
             output.note("This was a dry run. Nothing was changed.")
         elif watch:
             return await watch_tasks(invocation, client, [result.task], lambda tasks: replace(result, task=tasks[0]))
+        elif result.task.status == "paused":
+            output.note(
+                result.task.reason or f"It is paused. To download the files: ariacluster resume {result.task.id}"
+            )
     if output.format == "json":
         output.document(result)
     if result.space_problem and not force:

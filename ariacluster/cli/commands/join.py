@@ -19,7 +19,7 @@ from ariacluster.cli.run import connect
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.temporary_node import NodeEnded, own_command, with_temporary_node
 from ariacluster.client import local_nodes
-from ariacluster.client.address import configured_url
+from ariacluster.client.address import LOCAL, configured_url, is_node
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import ConfigError, InvalidInput
 
@@ -55,7 +55,7 @@ async def join(
         address, _ = node_settings.parse_join_target(target)
     except ConfigError as error:
         raise typer.BadParameter(error.detail, param_hint="HOST") from None
-    if url := configured_url(invocation.url_option, os.environ) or _url_of_running_node(options, config):
+    if url := configured_url(invocation.url_option, os.environ) or await _url_of_running_node(options, config):
         return await _join_at(url, invocation, target, yes)
 
     async def join_with(node: RunningNode) -> int:
@@ -84,7 +84,7 @@ def _cancel_on_hangup() -> None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, task.cancel)
 
 
-def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:
+async def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:
     """Return the URL of the node on this machine; empty if none runs. Raises `InvalidInput` if the options are for another."""
     given = given_settings(options)
     wanted = node_settings.load(given, os.environ, config).for_other_programs()
@@ -93,7 +93,9 @@ def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:
     # The system service has another data folder than its user would choose. Only `--data` asks for a second node.
     candidates = with_same_data if with_same_data or "data" in given else nodes
     if not candidates:
-        return ""
+        # A node of another user, or in a container, is not listed. It says who may make it join.
+        wants_second_node = "data" in given or "port" in given
+        return LOCAL if not wants_second_node and await is_node(LOCAL) else ""
     node = candidates[0]
     if different := [name for name in given if node.settings.get(name) != getattr(wanted, name)]:
         raise InvalidInput(

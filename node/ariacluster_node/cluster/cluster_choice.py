@@ -110,8 +110,12 @@ def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
     The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one
     of two single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
     """
-    others = [n for n in nodes if n.cluster_name == own.cluster_name and n.cluster_id not in ("", own.cluster_id)]
-    first = min((*others, own), key=_rank).cluster_id if own.single_node else own.cluster_id
+    if not own.single_node or own.temporary:
+        return None
+    # A temporary node would stop with the only vote, or in the middle of the move.
+    lasting = [n for n in nodes if n.cluster_name == own.cluster_name and not n.temporary]
+    others = [n for n in lasting if n.cluster_id not in ("", own.cluster_id)]
+    first = min((*others, own), key=_rank).cluster_id
     return None if first == own.cluster_id else Join(_nodes_of(others, first))
 
 

@@ -187,6 +187,9 @@ class ManualJoin:
         is_locked = local_node.lock is not None
         if local_node.membership is None or (local_node.is_unused and not is_locked):
             return []
+        own = local_node.announcement()
+        if own.single_node and cluster_choice.unite_by_themselves(own, other):
+            return []  # It would move during the question, whatever the answer.
         me = local_node.member
         companions = sorted((m for m in state.members.values() if m.id != me.id), key=lambda member: member.name)
         moves_alone = self._moves_alone(other)

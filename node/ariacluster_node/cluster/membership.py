@@ -57,6 +57,7 @@ class LocalNode:
         current_address: Callable[[], Awaitable[str]] | None = None,
         current_kind: Callable[[], MachineKind] | None = None,
         invited: bool = False,
+        is_temporary: bool = False,
         expects_lock: bool = False,
     ) -> None:
         self.member = member
@@ -75,6 +76,7 @@ class LocalNode:
         self._is_suspending = False
         self._record_changed = WakeEvent()
         self._invited = invited
+        self._is_temporary = is_temporary
         self._addresses = MemberAddresses(member.id, replica, discovered)
         discovered.member_addresses = self._other_api_addresses
         self.has_registered = False
@@ -264,6 +266,7 @@ class LocalNode:
             recovered_from=membership.recovered_from if membership else "",
             invited=self._invited and membership is None,
             run_id=self.run_id,
+            temporary=self._is_temporary,
             locked=is_locked,
             standalone=self._replica.standalone and not self._replica.has_leader,
             downloads_log2=0 if is_locked else len(state.tasks).bit_length(),

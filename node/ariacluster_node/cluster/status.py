@@ -155,7 +155,9 @@ def _holders_of(task: Task) -> _Holders:
 
 def _attention_problems(troubles: dict[Trouble, int]) -> list[str]:
     kinds = [message(f"attention.kind.{trouble}", n=count) for trouble, count in troubles.items()]
-    return [message("attention.count", n=sum(troubles.values()), kinds=kinds)] if troubles else []
+    action = "resume" if troubles.keys() == {Trouble.HELD} else "retry"
+    command = f"ariacluster task {action} --status attention"
+    return [message("attention.count", n=sum(troubles.values()), kinds=kinds, command=command)] if troubles else []
 
 
 class ClusterStatus:
@@ -277,7 +279,7 @@ class ClusterStatus:
         consequences.append("recover.others")
         if self._local_node.access.lock:
             consequences.append(message("recover.lock", node=me))
-        elif self._local_node.lock is None:  # A password in this node's settings would lock the new cluster.
+        elif self._local_node.own_lock is None:  # A password in this node's settings would lock the new cluster.
             consequences.append(message("recover.open", node=me))
         return RecoveryResource(
             confirm=membership.cluster_id,
@@ -345,8 +347,11 @@ class ClusterStatus:
         return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_outdated, nodes))]
 
     def _is_outdated(self, announced: NodeInfo) -> bool:
-        """Return whether a node has joined this cluster since its announcement, or has died in one that has joined since."""
+        """Return whether a node has joined this cluster since its announcement, has died in one that has joined since, or is
+        about to stop."""
         state = self._replica.state
+        if announced.temporary:
+            return True
         if announced.node_id in state.members:
             return self._node_status.view(announced.node_id).online
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters

@@ -33,7 +33,7 @@ from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster_settings import without_secrets
 from ariacluster_node.lock.authentication import Authenticator, digest_of
 from ariacluster_node.lock.guess_limit import GuessLimit
-from ariacluster_node.state.cluster_commands import review_hash, risky_downloads, unowned_settings
+from ariacluster_node.state.cluster_commands import is_only_delivered, review_hash, risky_downloads, unowned_settings
 from ariacluster_node.state.commands import SetLock
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
@@ -106,7 +106,7 @@ class LockService:
             ],
             notify=public.notify_targets,
             settings=[LockSetting(name=name, value=value, reset=name in unowned) for name, value in values.items()],
-            paused_downloads=len(risky_downloads(state)),
+            paused_downloads=sum(not is_only_delivered(task) for task in risky_downloads(state)),
             tokens=[token.name for token in self.tokens()],
             confirm=hashlib.sha256(msgspec.json.encode(shown)).hexdigest(),
         )

@@ -75,7 +75,7 @@ def review_hash(state: ClusterState) -> int:
 
 
 def risky_downloads(state: ClusterState) -> list[Task]:
-    """Return the tasks that locking pauses: those that are unfinished, unowned and risky."""
+    """Return the tasks that locking makes harmless: those that are unfinished, unowned and risky."""
     # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
     unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
@@ -94,12 +94,22 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
         if task is None or not _needs_review(state, task):
             continue
         # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
-        if not is_risky(before):
-            state.put(msgspec.structs.replace(task, is_reviewed=True))
-        elif task.result and not task.listing:  # It is only delivered, and a pause would download it again.
-            state.put(msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec)))
+        if is_risky(before):
+            state.put(_made_harmless(state, task, at))
         else:
-            state.put(merge_rules.paused_for_review(state, task, at))
+            state.put(msgspec.structs.replace(task, is_reviewed=True))
+
+
+def is_only_delivered(task: Task) -> bool:
+    """Return whether a single download has its file. A pause would download it again, and its link may have expired."""
+    return task.result is not None and task.listing is None
+
+
+def _made_harmless(state: ClusterState, task: Task, at: int) -> Task:
+    """Return a risky task paused or, if it is only delivered, without the right to replace files."""
+    if is_only_delivered(task):
+        return msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec))
+    return merge_rules.paused_for_review(state, task, at)
 
 
 def _needs_review(state: ClusterState, task: Task) -> bool:
@@ -116,7 +126,7 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
             return Refusal("conflict", "auth.plan_changed")
         _update_settings(state, UpdateSettings(with_defaults_for(state.settings, unowned_settings(state))), at)
         for task in risky_downloads(state):
-            state.put(merge_rules.paused_for_review(state, task, at))
+            state.put(_made_harmless(state, task, at))
     elif command.expected_notify is not None and not state.lock:
         # An older log must still lead to the state that it had when it was written.
         state.settings = msgspec.structs.replace(state.settings, rpc_options={})

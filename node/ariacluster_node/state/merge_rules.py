@@ -136,6 +136,15 @@ def from_stranger(state: ClusterState, task: Task) -> Task:
     return msgspec.structs.replace(task, spec=without_replacing(task.spec), seeding=seeding)
 
 
+def _without_further_copies(task: Task) -> Task:
+    """Return a completed task that asks for no more copies than it has. It then needs no pause, which would cost its result."""
+    if task.state is not TaskState.COMPLETED or task.spec.copies is None:
+        return task
+    present = max(1, len(folders_with_files(task)))
+    copies = min(task.spec.copies, present) if isinstance(task.spec.copies, int) else present
+    return msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, copies=copies))
+
+
 def _has_ended(task: Task) -> bool:
     """Return whether no node is going to download or copy a file of the task."""
     if task.state is not TaskState.COMPLETED:
@@ -168,7 +177,7 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         if state.lock or not state.is_unowned(task) or (known and known.spec == task.spec):
             restricted.load(task)
         elif known is None:
-            restricted.load(from_stranger(state, task))
+            restricted.load(from_stranger(state, _without_further_copies(task)))
         else:
             restricted.load(paused_for_review(state, task, task.updated_at))
     for task_id, with_data in state.removed_ids.items():

@@ -42,6 +42,8 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     recovered_from: ShortText = ""
     invited: bool = False
     run_id: ShortText = ""
+    temporary: bool = False
+    """Whether it runs only for one command, such as the quick start."""
     locked: bool = False
     """Whether its cluster is locked."""
     standalone: bool = False

@@ -14,7 +14,7 @@ from ariacluster.messages import to_text
 from ariacluster.node_settings import parse_join_target
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import manual_join
-from ariacluster_node.cluster.cluster_choice import join_advice, moves_into
+from ariacluster_node.cluster.cluster_choice import cluster_to_join, join_advice, moves_into
 from ariacluster_node.cluster.merge_and_recovery import MERGE_DELAY_S
 from ariacluster_node.state.commands import Cancel, Command, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
@@ -92,6 +92,22 @@ async def test_younger_of_two_tried_nodes_moves_even_with_more_downloads(world: 
         world.clock.advance(MERGE_DELAY_S)
         await until(lambda: len(old.replica.state.tasks) == 9)
     assert belongs(old) == belongs(young) == GROWN
+
+
+async def test_quick_start_neither_draws_a_node_into_its_cluster_nor_moves(world: World) -> None:
+    old = (await world.node("o", GROWN, single_node=True, created_at=1)).local_node.announcement()
+    young = (await world.node("y", ALONE, single_node=True, created_at=2)).local_node.announcement()
+    assert cluster_to_join(young, [old])
+    assert cluster_to_join(young, [replace(old, temporary=True)]) is None
+    assert cluster_to_join(replace(young, temporary=True), [old]) is None
+
+
+async def test_node_that_would_join_by_itself_is_not_asked(world: World) -> None:
+    await world.node("g", GROWN)
+    trial = await world.node("t", ALONE, single_node=True)
+    await trial.replica.propose(finished_downloads(1))
+    async with running(world):
+        assert (await ask(trial, "g")).outcome == "joined"
 
 
 async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(world: World) -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from ariacluster.domain.task import TaskSpec, TaskState
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.cluster_commands import review_hash
+from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.copy_cluster import LINK, RESULT, CopyCluster
 from tests.support.models.group_cluster import edit, listed, settled, sync
@@ -43,6 +44,22 @@ def test_delivery_of_a_strangers_download_keeps_its_file_and_replaces_none() -> 
     lock(cluster)
     assert cluster.apply(c.Retry("t")) == [None]
     assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (TaskState.DELIVERING, RESULT, {})
+
+
+def test_lock_keeps_the_file_of_a_download_that_waits_for_its_delivery() -> None:
+    cluster = CopyCluster("ab")
+    send_anonymously(cluster, c.Submit("t", TaskSpec(urls=LINK, deliver_to="b", options=OVERWRITE)))
+    cluster.apply(*DOWNLOAD)
+    cluster.apply(c.SetLock(LOCK, cluster.state.access_version, expected_review=review_hash(cluster.state)))
+    assert (cluster.task.state, cluster.task.result, cluster.task.spec.options) == (TaskState.DELIVERING, RESULT, {})
+
+
+def test_finished_download_for_all_nodes_stays_finished_in_a_locked_cluster_and_spreads_no_further() -> None:
+    cluster = CopyCluster("a")
+    send_anonymously(cluster, c.Submit("t", TaskSpec(urls=LINK, copies="all")))
+    cluster.apply(*DOWNLOAD)
+    imported = restrict_import(cluster.state, {}, 0).tasks["t"]
+    assert (imported.state, imported.result, imported.spec.copies) == (TaskState.COMPLETED, RESULT, 1)
 
 
 def test_only_the_first_sync_pauses_a_group_with_a_strangers_proxy() -> None:

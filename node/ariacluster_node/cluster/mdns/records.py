@@ -87,6 +87,7 @@ def to_txt(own: NodeInfo) -> dict[str, bytes]:
         "inv": int(own.invited),
         "locked": int(own.locked),
         "alone": int(own.standalone),
+        "temp": int(own.temporary),
         "size": own.downloads_log2,
     }
     for key, number in numbers.items():
@@ -122,12 +123,9 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
     recovered_from = _text(txt, b"recovered") if b"recovered" in txt else ""
     if raft_port is None or members is None or created_at is None or single_node is None or invited is None:
         return None
-    locked, standalone, downloads_log2 = (
-        _number(txt, b"locked", 1),
-        _number(txt, b"alone", 1),
-        _number(txt, b"size", 64),
-    )
-    if locked is None or standalone is None or downloads_log2 is None:
+    locked, standalone, temporary = (_number(txt, key, 1) for key in (b"locked", b"alone", b"temp"))
+    downloads_log2 = _number(txt, b"size", 64)
+    if locked is None or standalone is None or temporary is None or downloads_log2 is None:
         return None
     if recovered_from is None or not _TOKEN.fullmatch(recovered_from):
         return None
@@ -145,6 +143,7 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
         single_node=single_node == 1,
         recovered_from=recovered_from,
         invited=invited == 1,
+        temporary=temporary == 1,
         locked=locked == 1,
         standalone=standalone == 1,
         downloads_log2=downloads_log2,
