@@ -137,6 +137,7 @@ class Home:
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         self._stack.push_async_callback(runner.cleanup)
+        self._stack.callback(_abort_connections, runner)
         listener = await host.socket()
         listener.bind((host.address, 443))
         await web.SockSite(runner, listener, ssl_context=own_certificate(self._certificate, *SERVERS)).start()
@@ -180,6 +181,14 @@ class Home:
             )
 
         await self.lab.until(has_state, f"the example task is {state}", within=30)
+
+
+def _abort_connections(runner: web.AppRunner) -> None:
+    """A machine that was cut off never answers the end of a TLS session, so a normal close would leave its socket open."""
+    assert runner.server is not None
+    for connection in runner.server.connections:
+        if connection.transport is not None:
+            connection.transport.abort()
 
 
 @pytest.fixture
@@ -321,7 +330,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
             await home.nas.call("POST", "/cluster/transfer", {"node": "workstation"})
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
-        shell = elsewhere if re.match("ariacluster (up|ui)", command) else terminal
+        shell = elsewhere if command.startswith("ariacluster up") else terminal
         await run_example(shell, command, with_output.get(command, ""))
 
 
