@@ -59,6 +59,9 @@ READYZ = "/readyz"
 JSON_RPC = "/jsonrpc"
 XML_RPC = "/rpc"
 
+HUB_MIRROR = "/hf"
+"""Below this path, a node answers like the Hugging Face hub. Clients use it as their `HF_ENDPOINT`."""
+
 PEER_JOIN = "/peers/join"
 PEER_NODES = "/peers/nodes"
 PEER_LOCATION = "/peers/location"
