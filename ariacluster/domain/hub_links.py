@@ -20,7 +20,7 @@ _PATH = r"(?:/(?P<path>(?s:.*)))?"
 
 _SHORT = re.compile(rf"(?i:hf)://{_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))(?:@{_REVISION})?{_PATH}", re.ASCII)
 _PAGE = re.compile(rf"/{_ID}(?:/tree/{_REVISION}{_PATH}|/)?", re.ASCII)
-_ADDRESS = re.compile(rf"(?P<hub>https?://[^/]++.*?)/{_ID}/tree/{_REVISION}{_PATH}", re.ASCII)
+_IN_HUB = rf"/{_KIND}(?P<id>{_NAME}(?:/{_NAME})?)/(?:tree|resolve)/{_REVISION}{_PATH}"
 
 _SITE = re.compile(r"https?://(?:www\.)?(?:huggingface|hf)\.co(?=/)", re.IGNORECASE)
 _OTHER_PAGES = re.compile(r"/(?:api|avatars|blog|collections|docs|learn|organizations|papers|posts|settings|tasks)/")
@@ -68,9 +68,13 @@ def to_address(link: str, hub: str) -> str:
     return _folder(_SHORT.fullmatch(link) or _match_page(link, hub), hub).link("tree")
 
 
-def parse_address(address: str) -> HubFolder:
-    """Read a result of `to_address`. Raises `InvalidInput`."""
-    found = _ADDRESS.fullmatch(address)
+def parse_address(address: str, hub: str = "") -> HubFolder:
+    """Read a result of `to_address` or `HubFolder.link`. Raises `InvalidInput`, also if the address is not on `hub`.
+
+    Give `hub` for the address of a file's content: `https://mirror/hf/gpt2/resolve/…` could also be the model `hf/gpt2`.
+    """
+    root = re.escape(hub) if hub else r"https?://[^/]++.*?"
+    found = re.fullmatch(rf"(?P<hub>{root}){_IN_HUB}", address, re.ASCII)
     return _folder(found, found["hub"] if found else "")
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed
-from ariacluster.domain.hub_links import parse_address
+from ariacluster.domain.hub_links import DEFAULT_HUB, HubFolder, parse_address
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
 from ariacluster.domain.task_validation import validate_task
@@ -71,6 +71,15 @@ def test_all_forms_of_a_link_lead_to_one_address(link: str, path: str) -> None:
 def test_model_without_an_organization_is_told_from_the_path_of_a_mirror() -> None:
     address, _ = folder_links.resolve("hf://gpt2", MIRROR)
     assert parse_address(address)[:3] == (MIRROR, "models", "gpt2")
+
+
+@pytest.mark.parametrize("hub", [DEFAULT_HUB, MIRROR])
+@pytest.mark.parametrize("kind", ["models", "datasets"])
+@pytest.mark.parametrize("name", ["o/m", "gpt2", "o/tree", "o/resolve"])
+def test_addresses_are_read_as_they_were_written(hub: str, kind: str, name: str) -> None:
+    file = HubFolder(hub, kind, name, SHA, "tree/resolve/a b#.bin")
+    assert parse_address(file.link("tree"), hub) == file
+    assert parse_address(file.link("resolve"), hub) == file
 
 
 @pytest.mark.parametrize("rest", ["/o/m/resolve/main/a.bin", "/docs/hub", "/datasets/o", ".example/o/m", "@a.b/o/m"])
