@@ -59,6 +59,8 @@ class Response:
     """Stay silent until then, before the connection is aborted."""
     head: bytes | None = None
     """Sent instead of the status line and the headers. The connection is closed after the body."""
+    before_piece: Callable[[int, int], Awaitable[None]] | None = None
+    """Awaited before each piece of the body is sent, with the piece's offset in the body and its size."""
 
 
 Script = Callable[[Request], Response | Awaitable[Response]]
@@ -130,7 +132,10 @@ class Server:
         self.most_at_once = max(self.most_at_once, self.sending)
         try:
             for start in range(0, len(body), step):
-                writer.write(body[start : start + step])
+                piece = body[start : start + step]
+                if response.before_piece:
+                    await response.before_piece(start, len(piece))
+                writer.write(piece)
                 await writer.drain()
                 await asyncio.sleep(_TICK_S if response.rate else 0)
         finally:
