@@ -485,6 +485,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The nodes whose owners have added or changed it while the cluster was open. Empty for a plain link."""
     is_relinked: bool = False
     """It has got other links while the cluster was open."""
+    is_rerouted: bool = False
+    """For a group: somebody who is neither an owner nor `admin` has once given it a route of its own, such as a proxy."""
     is_reviewed: bool = False
     """The locked cluster has checked it for a stranger's link, proxy or right to replace files. That happens only once."""
     created_at: int

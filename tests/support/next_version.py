@@ -35,6 +35,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     requested_by: str = ""
     credential: bytes | None = None
     is_anonymous: bool = False
+    is_untrusted: bool = False
 
 
 # Patch before importing anything that is derived from the commands.

@@ -246,6 +246,7 @@ def _with_senders(task: Task, own: Task) -> Task:
         is_anonymous=task.is_anonymous or own.is_anonymous,
         vouched_by=tuple(sorted({*task.vouched_by, *own.vouched_by})),
         is_relinked=task.is_relinked or own.is_relinked,
+        is_rerouted=task.is_rerouted or own.is_rerouted,
         is_reviewed=task.is_reviewed and own.is_reviewed,
     )
 

@@ -77,6 +77,12 @@ def is_risky(task: Task) -> bool:
     return bool(spec.options or spec.headers) and not has_same_route(spec, TaskSpec(urls=()))
 
 
+def _gets_own_route(before: Task | None, task: Task) -> bool:
+    """Return whether a change gives the task another route than it had, and than the node would choose."""
+    is_changed = before is None or not has_same_route(before.spec, task.spec)
+    return is_changed and not has_same_route(task.spec, TaskSpec(urls=()))
+
+
 class Mark(NamedTuple):
     """A point during a proposal: the `VALUES`, and the lengths of the lists of changes, events and removed ids."""
 
@@ -224,10 +230,11 @@ class ClusterState:
         """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
         self.begin_proposal()
 
-    def begin_proposal(self, *, is_anonymous: bool = False, asked_at: str = "") -> None:
-        """Start to record the effects of the next proposal. `is_anonymous`: see `Proposal`. `asked_at`: the node at which a
-        client has asked for it, if any."""
+    def begin_proposal(self, *, is_anonymous: bool = False, is_untrusted: bool = False, asked_at: str = "") -> None:
+        """Start to record the effects of the next proposal. `is_anonymous`, `is_untrusted`: see `Proposal`. `asked_at`: the
+        node at which a client has asked for it, if any."""
         self._is_anonymous = is_anonymous
+        self._is_untrusted = is_untrusted
         self._asked_at = asked_at
         self.changes: list[Change] = []
         self.members_changed = False
@@ -372,6 +379,8 @@ class ClusterState:
 
     def _with_sender(self, before: Task | None, task: Task) -> Task:
         """Return the task with a record of who has added it or changed its spec, if that may have been a stranger."""
+        if self._is_untrusted and task.listing and _gets_own_route(before, task):
+            task = msgspec.structs.replace(task, is_rerouted=True)
         is_open_request = self._is_anonymous or (self._asked_at and not self.lock)
         if not is_open_request or (before is not None and before.spec == task.spec):
             return task

@@ -747,6 +747,8 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     credential: bytes | None = None
     is_anonymous: bool = False
     """The client has used an open node without showing that it is an owner."""
+    is_untrusted: bool = False
+    """The client is neither an owner nor `admin`. Unlike `is_anonymous`, this includes a token with a smaller scope."""
 
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -648,6 +648,7 @@ class Replica:
             requested_by=CLIENT.get(),
             credential=CREDENTIAL.get(),
             is_anonymous=CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get(),
+            is_untrusted=not IS_TRUSTED.get(),
             commands=commands,
             version=required_version(commands),
         )

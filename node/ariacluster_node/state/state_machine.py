@@ -54,7 +54,11 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     """Apply a committed proposal. A proposal id that was applied before changes nothing and returns the same outcomes."""
     if (known := state.recent_proposals.get(proposal.id)) is not None:
         return ApplyResult(known)
-    state.begin_proposal(is_anonymous=proposal.is_anonymous, asked_at=proposal.node if proposal.requested_by else "")
+    state.begin_proposal(
+        is_anonymous=proposal.is_anonymous,
+        is_untrusted=proposal.is_untrusted,
+        asked_at=proposal.node if proposal.requested_by else "",
+    )
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []

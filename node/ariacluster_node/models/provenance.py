@@ -1,0 +1,34 @@
+"""Decide whether programs may take the files of a group for those of a repository on Hugging Face."""
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, parse_address
+from ariacluster.domain.task import Task
+from ariacluster_node.state.cluster_commands import unowned_settings
+from ariacluster_node.state.cluster_state import ClusterState
+
+
+def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> HubFolder | None:
+    """Return what the group's link names, if only a trusted hub has decided on its listing; else None.
+
+    `default_hub`: the node's `HF_ENDPOINT`. The result vouches for the rows of the group's manifest, not for the paths in
+    its folder: another download or the user may have put a file there. So read a file only through an intact row.
+    """
+    if group.spec.group is None or group.spec.group.source != SOURCE or len(group.spec.urls) != 1:
+        return None
+    # A proxy or a `Host` header may have supplied the listing, and with it the checksums, even if it is gone by now.
+    if group.is_rerouted:
+        return None
+    if state.lock and state.is_unowned(group):
+        return None
+    try:
+        repository = parse_address(group.spec.urls[0])
+    except InvalidInput:
+        return None
+    return repository if repository.hub in _trusted_hubs(state, default_hub) else None
+
+
+def _trusted_hubs(state: ClusterState, default_hub: str) -> set[str]:
+    hubs = {DEFAULT_HUB, default_hub.strip().rstrip("/")}
+    if "hf_endpoint" not in unowned_settings(state):
+        hubs.add(state.settings.hf_endpoint)
+    return hubs
