@@ -28,6 +28,7 @@ from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import find_zone, minutes_later, week_minute
 from ariacluster_node.events.history_query import parse_kind
 from ariacluster_node.events.notifications import check_target, redact_target
+from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -47,7 +48,8 @@ MAX_RPC_OPTIONS_BYTES = 16 * 1024
 class SettingsService:
     """The cluster settings. The settings of a single node are in its settings file."""
 
-    def __init__(self, replica: Replica, credentials: CredentialStore, clock: Clock) -> None:
+    def __init__(self, replica: Replica, credentials: CredentialStore, clock: Clock, hub_choice: HubChoice) -> None:
+        self._hub_choice = hub_choice
         self._clock = clock
         self._credentials = credentials
         self._replica = replica
@@ -94,6 +96,8 @@ class SettingsService:
             if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
+            if changed.hf_endpoint != current.hf_endpoint and self._hub_choice.is_own_mirror(changed.hf_endpoint):
+                raise InvalidInput("input.own_mirror", address=changed.hf_endpoint, field="hf_endpoint")
             named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
             return self._update(changed, named)
 

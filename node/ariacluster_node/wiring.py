@@ -64,6 +64,7 @@ from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.uplinks import UplinkBalancer
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
+from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
@@ -170,6 +171,9 @@ class Wiring:
         self.credentials = CredentialStore(adapters.cluster_key)
         self.reserve = ReserveKeeper(settings.data_folder)
         self.replica.check_room_for_tasks = self.reserve.check_room_for_tasks
+        self.hub_choice = HubChoice(
+            self.replica, self.credentials, os.environ.get("HF_ENDPOINT", ""), settings.allow_host
+        )
         self._create_cluster_services(membership)
         self._create_task_services(permissions)
         self._create_api_services()
@@ -426,7 +430,7 @@ class Wiring:
             origin_probe=adapters.origin_probe,
             clock=clock,
             localhost_links=localhost_links,
-            default_hub=os.environ.get("HF_ENDPOINT", ""),
+            hub_choice=self.hub_choice,
         )
         self.services = Services(
             groups=self.groups,
@@ -456,7 +460,7 @@ class Wiring:
             ),
             home_networks=self.home_networks,
             heartbeats=self.heartbeats,
-            settings=SettingsService(replica, self.credentials, self.adapters.clock),
+            settings=SettingsService(replica, self.credentials, self.adapters.clock, self.hub_choice),
             usage=self.usage,
             speeds=node_status.speeds,
             notifications=self.notifications,

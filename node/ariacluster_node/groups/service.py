@@ -25,6 +25,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.folder_planning import FolderPlanner
+from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.list_planning import ListPlanner, shared_options
 from ariacluster_node.groups.plan import Draft, Plan
 from ariacluster_node.groups.preview import Tree, holders_of
@@ -58,7 +59,7 @@ _NOT_DEFAULTS = ("url", "urls", "torrent", "metalink", "out", "checksum")
 
 @dataclass(frozen=True, kw_only=True)
 class Groups:
-    """`localhost_links`: None if links to this machine need no permission. `default_hub`: the node's `HF_ENDPOINT`.
+    """`localhost_links`: None if links to this machine need no permission.
 
     The methods raise `InvalidInput`, `ListingFailed`, and `Duplicate` if another group has the folder.
     `by_owner`: see `localhost_links`.
@@ -76,7 +77,7 @@ class Groups:
     origin_probe: OriginProbe
     clock: Clock
     localhost_links: LocalhostLinks | None
-    default_hub: str
+    hub_choice: HubChoice
     _previews: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
     _list_locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
@@ -238,7 +239,7 @@ class Groups:
                 raise InvalidInput("group.list_fields", field="name")
             spec = self.submissions.validate(replace(defaults, url=PLACEHOLDER, out=request.name))
             return replace(spec, urls=(), headers=(), options=shared_options(spec.options), group=GroupSpec())
-        hub = request.hub or self.replica.state.settings.hf_endpoint or self.default_hub
+        hub = self.hub_choice.address(request.hub)
         link, source = folder_links.resolve(request.url.strip(), hub)
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))
         path_patterns.check(group)
