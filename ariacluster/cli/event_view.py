@@ -15,6 +15,7 @@ EVENT_ICONS = {
     "task_error": ("!", "red"),
     "task_command_succeeded": ("✓", "green"),
     "task_command_failed": ("!", "red"),
+    "task_outdated": ("!", "yellow"),
     "files_kept": ("!", "yellow"),
     "task_copied": ("→", "cyan"),
     "task_lost": ("↻", "bright_black"),

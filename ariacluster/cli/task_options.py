@@ -1,5 +1,6 @@
 """Options that several commands share: those that select tasks, and those that set their fields."""
 
+import math
 import re
 import socket
 from collections.abc import Iterable
@@ -28,6 +29,8 @@ ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_
     "headers": "--header",
     "tags": "--tag",
     "prefer_tags": "--prefer-tag",
+    "sync_every": "--every",
+    "sync_replaces": "--replace",
 }
 """Fields of a task in the API, and their command line options."""
 
@@ -99,6 +102,13 @@ ReplaceOption = Annotated[
     bool, typer.Option("--replace", help="Replace the files of a folder that have changed at its source.")
 ]
 
+EveryOption = Annotated[
+    str | None,
+    typer.Option(
+        "--every", metavar="INTERVAL", help="Sync a folder or model at this interval, such as 6h or 1d; or 'off'."
+    ),
+]
+
 
 def states_of(values: Iterable[str]) -> list[str]:
     """Return the states given by `--status`; `unfinished` means all that are not final."""
@@ -157,6 +167,14 @@ def parse_copies(text: str | None) -> Copies | None:
     if not re.fullmatch("[1-9][0-9]{0,2}", text):
         raise typer.BadParameter(f"{text!r} is neither a number from 1 to 999 nor 'all'.", param_hint="--copies")
     return int(text)
+
+
+def parse_interval(text: str) -> int:
+    """Return the seconds of `--every`; 0 for `off`."""
+    seconds = 0 if text == "off" else units.parse_duration(text)
+    if seconds is None:
+        raise typer.BadParameter(f"{text!r} is not an interval. Examples: 30min, 6h, 1d, off.", param_hint="--every")
+    return math.ceil(seconds)
 
 
 def parse_start_time(text: str, hint: str) -> datetime:

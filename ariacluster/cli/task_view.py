@@ -18,6 +18,7 @@ from ariacluster.protocol.resources import (
     GroupResource,
     LiveResource,
     LocationResource,
+    SyncScheduleResource,
     TaskResource,
     TransferResource,
 )
@@ -251,7 +252,7 @@ def reason_text(task: TaskResource) -> str:
         return f"choose its files: ariacluster task show {task.id}"
     if task.reason_code.startswith("placement."):  # `task show` says why its node was chosen
         return ""
-    return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.")) else task.reason
+    return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.", "sync.")) else task.reason
 
 
 def obstacles(task: TaskResource) -> list[str]:
@@ -305,7 +306,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
     if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
         label = "chosen for" if task.node_id else "waiting for" if task.status == "pending" else "reason"
-        if task.reason_code in SERVER_WAITS:
+        if task.reason_code in SERVER_WAITS or task.attention == Trouble.OUTDATED:
             label = "reason"
         if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
             label = "files"
@@ -326,6 +327,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         facts.extend((label if i == 0 else "", Text(plain(url))) for i, url in enumerate(urls))
     options = [
         *(_group_facts(task.group) if task.group else [("file name", task.out)]),
+        *(_sync_facts(task, task.group.sync, now) if task.group and task.group.sync else []),
         ("folder", task.dir),
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
@@ -375,6 +377,19 @@ def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
         ("include", shlex.join(group.include)),
         ("exclude", shlex.join(group.exclude)),
         *(("" if number else "skipped", line) for number, line in enumerate(skipped_lines(group.skipped))),
+    ]
+
+
+def _sync_facts(task: TaskResource, sync: SyncScheduleResource, now: datetime) -> list[tuple[str, str | None]]:
+    changed_files = "replaces changed files" if sync.replaces else "keeps changed files"
+    return [
+        ("sync", f"every {units.exact_duration(sync.every)}, {changed_files}"),
+        ("last check", _format_time(sync.checked_at, now)),
+        (
+            "next check",
+            _format_start(sync.next_check_at, now) if sync.next_check_at else f"not while it is {task.status}",
+        ),
+        ("last error", None if sync.problem == task.reason else sync.problem),
     ]
 
 

@@ -27,6 +27,7 @@ class Kind(StrEnum):
     TASK_ERROR = "task_error"
     TASK_COMMAND_SUCCEEDED = "task_command_succeeded"
     TASK_COMMAND_FAILED = "task_command_failed"
+    TASK_OUTDATED = "task_outdated"
     FILES_KEPT = "files_kept"
     NODE_JOINED = "node_joined"
     NODE_LEFT = "node_left"

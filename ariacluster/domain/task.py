@@ -11,6 +11,7 @@ import msgspec
 
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
+from ariacluster.units import DAY, MINUTE
 
 MAX_DOCUMENT = 15 * 1024 * 1024
 """Bytes. The largest torrents have a few MB, and aria2 refuses larger Metalinks ("Maximum length exceeded")."""
@@ -78,6 +79,9 @@ DOWNLOADED = frozenset({TaskState.DELIVERING, TaskState.COMPLETED})
 FINAL = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED})
 """States that a task leaves only on a user's request."""
 
+SYNCED_ON_SCHEDULE = frozenset({TaskState.COMPLETED, TaskState.FAILED})
+"""States in which a group's schedule applies. In the others, it is still running, or a user has stopped it."""
+
 UNFINISHED_STATES = tuple(state.value for state in TaskState if state not in FINAL)
 
 ATTENTION = "attention"
@@ -103,6 +107,8 @@ class Trouble(StrEnum):
     """The cluster has paused it, and its reason says why."""
     CHOICE = "choice"
     """It has stopped until the user has chosen which files to get, such as those of a torrent."""
+    OUTDATED = "outdated"
+    """It is a completed group, and its schedule can't bring it up to date."""
 
 
 class Transition(NamedTuple):
@@ -206,6 +212,49 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     listing: StoredListing = StoredListing()
 
 
+MIN_SYNC_INTERVAL_S = MINUTE
+"""Each check lists the whole folder at its server, and looks at its files on every keeper."""
+
+MAX_SYNC_INTERVAL_S = 366 * DAY
+
+FIRST_SYNC_RETRY_S = 5 * MINUTE
+"""The time until a failed check is repeated. It doubles with each failure, up to the interval."""
+
+MAX_DOUBLINGS = 20
+"""With so many, the time is longer than any interval."""
+
+
+class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The user's request to sync a group regularly."""
+
+    interval_s: int
+    replaces: bool = False
+    """Changed files are downloaded again."""
+
+
+class SyncCheck(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """The result of comparing a group with its source, at the time that its schedule asks for."""
+
+    at: int
+    """In ms since the epoch."""
+    problem: str = ""
+    """A message that says why the group is not up to date."""
+    failures: int = 0
+    """The number of checks in a row that have failed."""
+    must_repeat: bool = False
+    """It has found a problem, which a user may have solved since."""
+
+
+def sync_delay_ms(schedule: SyncSchedule, check: SyncCheck) -> int:
+    """Return the time between this check and the next one."""
+    if check.must_repeat:
+        return 0
+    seconds = max(MIN_SYNC_INTERVAL_S, min(schedule.interval_s, MAX_SYNC_INTERVAL_S))
+    if check.failures > 0:
+        seconds = min(seconds, FIRST_SYNC_RETRY_S << min(check.failures - 1, MAX_DOUBLINGS))
+    return 1000 * seconds
+
+
 class Listed(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """A file as a listing describes it. `size` in bytes, None if unknown. `version`: a date or ETag that changes
     with the file, empty if there is none."""
@@ -245,6 +294,8 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     and `out` is the folder's name in `dir`."""
     listed: Listed | None = None
     """Set in the request for one file of a group, which is saved as it is. No task has it."""
+    sync_schedule: SyncSchedule | None = None
+    """Only for a group with a link."""
 
     @property
     def path(self) -> str:
@@ -489,6 +540,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a group: somebody who is neither an owner nor `admin` has once given it a route of its own, such as a proxy."""
     is_reviewed: bool = False
     """The locked cluster has checked it for a stranger's link, proxy or right to replace files. That happens only once."""
+    sync_check: SyncCheck | None = None
+    """The last one that its `sync_schedule` has caused."""
     created_at: int
     updated_at: int
 
@@ -496,6 +549,16 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def listing(self) -> StoredListing | None:
         """The listing of a group; None for other tasks."""
         return self.spec.group.listing if self.spec.group else None
+
+    @property
+    def last_sync_check(self) -> SyncCheck:
+        """Until the first check of a group, its listing counts as one."""
+        return self.sync_check or SyncCheck(at=self.listing.listed_at if self.listing else 0)
+
+    @property
+    def sync_problem(self) -> str:
+        """A message that says why its schedule can't keep the group up to date; empty if all is well."""
+        return self.sync_check.problem if self.sync_check else ""
 
     @property
     def assigned_to(self) -> str | None:

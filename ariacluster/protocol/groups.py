@@ -38,6 +38,8 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     replace: bool = False
     listing: str = ""
     detect: bool = False
+    sync_every: int | None = None
+    """The seconds between two later syncs, which have this `replace`. 0 turns them off, and null changes nothing."""
 
 
 class SyncRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -69,6 +69,10 @@ class TaskPatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     copies: Copies | msgspec.UnsetType | None = msgspec.UNSET
     max_attempts: int | msgspec.UnsetType | None = msgspec.UNSET
     not_before: Moment | msgspec.UnsetType | None = msgspec.UNSET
+    sync_every: int | msgspec.UnsetType | None = msgspec.UNSET
+    """For a folder or model: the seconds between two syncs, at least 60. Null or 0 turns them off."""
+    sync_replaces: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether these syncs download changed files again."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -188,6 +188,22 @@ class SkippedResource(msgspec.Struct, frozen=True, kw_only=True):
         return cls(count=skipped.count, blocking_count=skipped.blocking_count, entries=entries, accept_with=patterns)
 
 
+class SyncScheduleResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The regular syncs of a folder or model."""
+
+    every: int
+    """The interval in seconds."""
+    replaces: bool = False
+    """Whether changed files are downloaded again."""
+    checked_at: datetime
+    next_check_at: datetime | None = None
+    """None while the group is running, paused or canceled."""
+    problem: str = ""
+    """Why the last check has not brought the group up to date."""
+    problem_code: str = ""
+    problem_values: Values = {}
+
+
 class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     """The files of a group. `GET /tasks/{id}/files` has the state of each."""
 
@@ -205,6 +221,7 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     include: list[str] = []
     exclude: list[str] = []
     skipped: SkippedResource = SkippedResource()
+    sync: SyncScheduleResource | None = None
 
 
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -310,7 +327,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     worker_id: str | None = None
     attention: str | None = None
     """Why it needs your attention, if it does: `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_room`,
-    `no_server`, `held` (paused by the cluster) or `choice` (of its files)."""
+    `no_server`, `held` (paused by the cluster), `choice` (of its files) or `outdated` (see `group.sync`)."""
 
     @property
     def hosts_to_trust(self) -> list[str]:
@@ -616,6 +633,8 @@ class ClientSetupResource(msgspec.Struct, frozen=True, kw_only=True):
     scattered: bool
     path_aliases: list[str]
     seeding: dict[str, str]
+    api_port: int = 0
+    """The port for everything else, such as the mirror of Hugging Face. `port` may be one that serves only the RPC."""
 
 
 class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -67,6 +67,7 @@ from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.listing_merge import merge_listings
 from ariacluster_node.groups.service import Groups
+from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.service import LockService
@@ -205,6 +206,7 @@ class Wiring:
             self.documents.run,
             self.usage.run,
             self.notifications.run,
+            self.sync_timer.run,
         ]
         if self.settings.password:
             services.append(self._keep_locked)
@@ -432,6 +434,7 @@ class Wiring:
             localhost_links=localhost_links,
             hub_choice=self.hub_choice,
         )
+        self.sync_timer = SyncTimer(self.groups, self.heartbeats.refresh)
         self.services = Services(
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,

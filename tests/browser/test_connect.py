@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from playwright.async_api import Page, expect
 
+from ariacluster.protocol import routes
 from tests.support import nodes, ports
 from tests.support.browser import LOAD_TIMEOUT_MS, chromium, visiting
 from tests.support.demo import webapp
@@ -93,6 +94,8 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
             async with session.ws_connect(ws_url) as websocket:
                 await websocket.send_json(version_call(SECRET))
                 assert "result" in await websocket.receive_json()
+            await page.get_by_role("button", name="Hugging Face").click()
+            assert (await copy(page, "Mirror")).endswith(f":{node.port}{routes.HUB_MIRROR}")
             tab.clean()
         _, setup = await node.call("PUT", "/clients/seeding", {"minutes": 60})
         assert setup["seeding"] == {"seed-ratio": "0.0", "seed-time": "60.0"}

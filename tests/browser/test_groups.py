@@ -231,3 +231,21 @@ async def test_group_is_completed_without_its_failed_file(watched: Watched, serv
     await button(page, "Create link").click()
     link = await page.locator(".ac-link-field a").inner_text()
     assert await (await page.request.get(link)).text() == "good"
+
+
+@pytest.mark.slow
+async def test_interval_is_chosen_and_turned_off(watched: Watched, server: Server) -> None:
+    server.files["daily/a.txt"] = "a"
+    page = await watched.open("/tasks?add=")
+    await page.locator("[name=text]").fill(f"{server.url}daily/")
+    await page.get_by_label("Sync automatically").select_option(label="Every day")
+    await page.get_by_label("Replace changed files").check()
+    await button(page, "Add folder").click()
+    await page.get_by_role("link", name="daily", exact=True).click()
+    await expect(page.locator(".ac-task-summary")).to_contain_text("Completed")
+    await expect(page.locator(".ac-facts")).to_contain_text("Every 1 d, replaces changed files")
+    await page.locator(".ac-task-actions [aria-haspopup]").click()
+    await page.get_by_role("menuitem", name="Keep up to date").click()
+    await page.get_by_label("Sync automatically").select_option(label="Never")
+    await button(page, "Save").click()
+    await expect(page.locator(".ac-facts")).not_to_contain_text("Next check")

@@ -24,11 +24,13 @@ from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    EveryOption,
     ExcludeOption,
     ReplaceOption,
     WatchOption,
     node_on_this_machine,
     parse_copies,
+    parse_interval,
     parse_pairs,
     parse_start_time,
 )
@@ -38,6 +40,7 @@ from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.pasted_links import find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
+from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.problems import error_from
@@ -85,6 +88,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster add https://a.example/f.zip --mirror https://b.example/f.zip --checksum sha-256=…",
         "ariacluster add https://ann:PASSWORD@data.example/f.nc --option trusted-hosts=login.example",
         "ariacluster add hf://ORG/MODEL --include '*Q4_K_M*' --copies all",
+        "ariacluster add hf://ORG/MODEL --every 1d --replace",
         "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw' --dry-run",
         "ariacluster add --group papers https://a.example/one.pdf https://b.example/two.pdf",
     ]
@@ -203,6 +207,7 @@ async def add(
         bool, typer.Option("--dry-run", help="Only show the files of a folder or group, and whether they fit.")
     ] = False,
     replace: ReplaceOption = False,
+    every: EveryOption = None,
     group: Annotated[
         str | None,
         typer.Option("--group", metavar="NAME", help="Add the links as one group, in a folder of this name."),
@@ -249,7 +254,10 @@ async def add(
     text = "" if input_file is None else _read(input_file)
     if input_file is not None:
         requests.extend(requests_from_list(text, input_file, common))
-    recursive = recursive or replace or bool(include or exclude)
+    sync_every = None if every is None else parse_interval(every)
+    if sync_every and group is not None:
+        raise typer.BadParameter(to_text("sync.no_folder"), param_hint="--every")
+    recursive = recursive or replace or bool(include or exclude or sync_every)
     if group is not None and (recursive or out or mirror or choose_files):
         raise typer.BadParameter(
             "This is for plain links to files. To name a folder, use `--out`.", param_hint="--group"
@@ -266,7 +274,9 @@ async def add(
     hub = hf_endpoint or os.environ.get("HF_ENDPOINT", "")
     groups = GroupAdder(
         output=output,
-        common=GroupCreate(include=include or [], exclude=exclude or [], replace=replace, hub=hub),
+        common=GroupCreate(
+            include=include or [], exclude=exclude or [], replace=replace, hub=hub, sync_every=sync_every
+        ),
         token=hf_token,
         recursive=recursive or dry_run,
         dry_run=dry_run,

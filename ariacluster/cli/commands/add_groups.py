@@ -77,7 +77,9 @@ class GroupAdder:
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:
                 raise  # the other links would fail, too
-            self.output.problem(error, about={"url": source}, arguments=_ARGUMENTS)
+            is_single_file = request.sync_every and (isinstance(error, NotAFolder) or not link)
+            problem = InvalidInput("sync.no_folder", field="sync_every") if is_single_file else error
+            self.output.problem(problem, about={"url": source}, arguments=_ARGUMENTS)
             self.code = ExitCode.FAILED
         return True
 

@@ -15,6 +15,7 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    EveryOption,
     NodeOption,
     SearchOption,
     StateOption,
@@ -23,6 +24,7 @@ from ariacluster.cli.task_options import (
     filter_of,
     node_on_this_machine,
     parse_copies,
+    parse_interval,
     parse_pairs,
     parse_start_time,
 )
@@ -123,6 +125,7 @@ def add_to(tasks: typer.Typer) -> None:
         "ariacluster task edit 1f2e3d4c --priority urgent --max-attempts 20",
         "ariacluster task edit 1f2e3d4c --option max-download-limit=1M --tag place=attic",
         "ariacluster task edit 1f2e3d4c --tag place= --node any --not-before now",
+        "ariacluster task edit photos --every 1d --replace",
     ]
     command(tasks, "edit", examples=edit_examples)(edit)
     move_examples = ["ariacluster task move 1f2e3d4c --to nas", "ariacluster task move 1f2e3d4c --from pi --to nas"]
@@ -254,6 +257,10 @@ async def edit(
             autocompletion=complete_tags,
         ),
     ] = None,
+    every: EveryOption = None,
+    replaces: Annotated[
+        bool | None, typer.Option("--replace/--no-replace", help="Whether the syncs of --every replace changed files.")
+    ] = None,
 ) -> int:
     """Change the options of tasks. A running task keeps its partial file.
 
@@ -287,6 +294,10 @@ async def edit(
         changes["copies"] = parse_copies(copies)
     if node is not None:
         changes["node"] = None if node in ("any", "") else node
+    if every is not None:
+        changes["sync_every"] = parse_interval(every)
+    if replaces is not None:
+        changes["sync_replaces"] = replaces
     if not changes:
         raise typer.BadParameter("Nothing to change. Example: --priority high.", param_hint="OPTIONS")
 

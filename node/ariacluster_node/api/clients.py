@@ -65,6 +65,7 @@ def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
         node=NamedId(me.id, me.name),
         host=https.hostname or me.address,
         port=https.port or guard.rpc_port or me.port,
+        api_port=https.port or me.port,
         https=bool(me.https_url),
         local_only=allowed_networks.contains(allowed_networks.LOCALHOST, me.address),
         sleeps=me.sleeps,

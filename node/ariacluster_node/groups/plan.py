@@ -15,6 +15,7 @@ from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Chan
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
+from ariacluster_node.state.file_locations import NO_ROOM
 from ariacluster_node.tasks.listings import Listings
 
 SPOOLED_BYTES = 1 << 20
@@ -230,6 +231,29 @@ class Plan:
         if self.replaces and self._may_keep_older_files:
             return True
         return self.has_gaps or any(files.count for files in (*self.downloads, self.dropped))
+
+    @property
+    def outdated_count(self) -> int:
+        """The number of files that keep an older version for lack of `replaces`."""
+        if self.replaces:
+            return 0
+        # The new files of a model may take the place of those that are gone, as when its weights are split differently.
+        is_rearranged = self.group.revision and self.new.count
+        return self.changed.count + (self.gone.count if is_rearranged else 0)
+
+    @property
+    def is_worth_a_scheduled_run(self) -> bool:
+        """Like `changes_files`, but without the reasons that a run doesn't end. They would cause one at every interval."""
+        assert self.known is not None
+        if self.new.count or self.dropped.count or (self.replaces and self.changed.count):
+            return True
+        if self.draft.skipped.for_log() != self.draft.old.skipped:
+            return True
+        # A keeper with a full disk goes on by itself once it has room.
+        lacks_room = any(copy.error.startswith(NO_ROOM) for copy in self.known.copies)
+        if lacks_room and self.known.state is TaskState.COMPLETED:
+            return False
+        return self.has_gaps or self.retried.count > 0
 
     @property
     def _may_keep_older_files(self) -> bool:

@@ -33,7 +33,7 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.commands import Edit, Submit, Sync
+from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Submit, Sync
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
@@ -46,7 +46,7 @@ from ariacluster_node.system.status_report import UNKNOWN_FREE
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
-from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions
+from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions, patched_schedule
 
 KEPT_LISTINGS, KEEP_LISTING_S = 4, 600.0
 """A user chooses files from a preview within minutes. A listing takes 2 MB of memory, and the rest of it is on the disk."""
@@ -131,6 +131,7 @@ class Groups:
         with closing(Draft(group.listing, self.clock.now())) as draft:
             plan = Plan(id=group.id, known=group, spec=spec, draft=draft, replaces=request.replace)
             if spec.urls:
+                self._absorb_twins(plan, group)
                 await self._plan_sync(plan, group, request.exclude)
             else:
                 await ListPlanner(plan, self.downloaded).exclude(request.exclude)
@@ -144,12 +145,33 @@ class Groups:
             task=self.task_actions.show(plan.id), changes=plan.changes(), **text_fields("space_problem", problem)
         )
 
+    async def scheduled_sync(self, group: Task) -> list[Command]:
+        """List a group's folder again, and return the commands that record this and fetch what is new. Raises like `sync`."""
+        assert group.listing is not None
+        assert group.spec.sync_schedule is not None
+        spec, replaces = self.credentials.decrypt(group.spec), group.spec.sync_schedule.replaces
+        with closing(Draft(group.listing, self.clock.now())) as draft:
+            plan = Plan(id=group.id, known=group, spec=spec, draft=draft, replaces=replaces)
+            await self._plan_sync(plan, group, [])
+            problem = message("sync.changed", n=plan.outdated_count, id=group.id) if plan.outdated_count else ""
+            record = RecordSyncCheck(group.id, spec_hash(group.spec), problem)
+            # A model with files of two commits may not load, and nobody is there to read a warning.
+            mixes_commits = plan.group.revision and plan.outdated_count and (plan.new.count or plan.mixed_count)
+            if mixes_commits or not plan.is_worth_a_scheduled_run:
+                return [record]
+            await self._check_space(plan, force=False)
+            plan.group = replace(plan.group, listing=await draft.store(self.listings))
+        stored = replace(group.spec, group=plan.group)
+        task_validation.validate_size(stored)
+        return [record, Sync(group.id, stored, record.expected_hash, is_scheduled=True)]
+
     # -- planning -----------------------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def _planned(self, request: GroupCreate, by_owner: bool, tree: Tree | None = None) -> AsyncIterator[Plan]:
         requested = self._validate(request)
-        spec = with_defaults(requested, self.replica.state)
+        schedule = patched_schedule(requested, _patch_of(request, requested))
+        spec = replace(with_defaults(requested, self.replica.state), sync_schedule=schedule)
         groups = self._groups_like(spec)
         target = requested.deliver_to or self._implied_target(spec, groups)
         known = self._choose(spec, groups, target)
@@ -213,7 +235,6 @@ class Groups:
         await self._compare(plan, await self._list(plan, request), requested)
 
     async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
-        self._absorb_twins(plan, group)
         plan.group = path_patterns.excluding(plan.group, exclude)
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
@@ -389,7 +410,8 @@ class Groups:
         assert plan.known is not None
         target = plan.target if self._new_keepers(plan) else None
         is_stuck = plan.known.state in INACTIVE or self._waits_for_other_nodes(plan.known)
-        must_run = bool(target or plan.twins) or plan.changes_files or is_stuck
+        # Only a run ends the problem that a scheduled check has recorded.
+        must_run = bool(target or plan.twins or plan.known.sync_problem) or plan.changes_files or is_stuck
         if not target and (target := self._waiting_keeper(plan, must_run)):
             must_run = True
         if must_run:
@@ -444,6 +466,8 @@ def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     fields = {name: value for name in names if (value := getattr(request.defaults, name)) != getattr(unset, name)}
     if requested.options and not request.url:
         fields["options"] = requested.options
+    if request.sync_every is not None:
+        fields |= {"sync_every": request.sync_every, "sync_replaces": request.replace}
     return TaskPatch(**fields)
 
 

@@ -57,6 +57,8 @@ class Concern(NamedTuple):
     """For a pending task: what its node must have."""
     server_due: int = 0
     """When it will have waited too long for servers that only its own failures tell about (ms since the epoch), or 0."""
+    is_outdated: bool = False
+    """For a completed group: its last scheduled check has found a problem."""
 
 
 def concern_of(task: Task) -> Concern | None:
@@ -70,7 +72,7 @@ def concern_of(task: Task) -> Concern | None:
     deliver_to = task.spec.deliver_to if _is_undelivered(task) else None
     if task.state is TaskState.COMPLETED:
         folders = None if _was_taken_by_client(task) else frozenset(folders_with_files(task))
-        return Concern(folders=folders, deliver_to=deliver_to)
+        return Concern(folders=folders, deliver_to=deliver_to, is_outdated=bool(task.sync_problem))
     if task.state is TaskState.DELIVERING:
         lacks_room = any(copy.job and copy.error.startswith(NO_ROOM) for copy in task.copies)
         return Concern(Trouble.NO_ROOM if lacks_room else None, deliver_to=deliver_to)
@@ -148,6 +150,8 @@ class Judge:
             return Trouble.LOST
         if concern.deliver_to and not targets(concern.deliver_to, self._state.members.values()):
             return Trouble.NO_TARGET
+        if concern.is_outdated:
+            return Trouble.OUTDATED
         requirements = concern.requirements
         nodes = [node for node in self._nodes if node.matches(requirements)]
         if not nodes and (requirements.node or requirements.tags):
@@ -179,6 +183,8 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     """Return the message that names the command for a trouble that a retry doesn't help."""
     if trouble is Trouble.NO_TARGET and (node := _removed_names(state).get(task.spec.deliver_to or "")):
         return message("attention.advice.removed_target", name=name_of(task), node=node, argument=shlex.quote(node))
+    if trouble is Trouble.OUTDATED:
+        return message("attention.advice.outdated", name=name_of(task), problem=task.sync_problem)
     values = {"id": task.id, "name": name_of(task)}
     if trouble is Trouble.NO_TARGET:
         values["node"] = task.spec.deliver_to or ""

@@ -79,7 +79,7 @@ def risky_downloads(state: ClusterState) -> list[Task]:
     # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
     unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
-    return [task for task in tasks if is_risky(task) and _needs_review(state, task)]
+    return [task for task in tasks if is_risky(task) and state.needs_review(task)]
 
 
 def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
@@ -91,7 +91,7 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
         if before is None or before.state not in _ENDED or after is None or after.state in _ENDED:
             continue
         task = state.tasks.get(after.id)
-        if task is None or not _needs_review(state, task):
+        if task is None or not state.needs_review(task):
             continue
         # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
         if is_risky(before):
@@ -110,10 +110,6 @@ def _made_harmless(state: ClusterState, task: Task, at: int) -> Task:
     if is_only_delivered(task):
         return msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec))
     return merge_rules.paused_for_review(state, task, at)
-
-
-def _needs_review(state: ClusterState, task: Task) -> bool:
-    return not task.is_reviewed and state.is_unowned(task)
 
 
 def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:

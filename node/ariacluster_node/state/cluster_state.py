@@ -74,6 +74,8 @@ def is_risky(task: Task) -> bool:
     spec = task.spec
     if spec.options.get("allow-overwrite") == "true" or (spec.group and spec.group.listing.replace_asked_at):
         return True
+    if spec.sync_schedule and spec.sync_schedule.replaces:
+        return True
     return bool(spec.options or spec.headers) and not has_same_route(spec, TaskSpec(urls=()))
 
 
@@ -250,6 +252,8 @@ class ClusterState:
         self.order: SortedDict[int, str] = SortedDict()
         self.groups: dict[str, None] = {}
         """Tasks that are groups."""
+        self.scheduled: dict[str, None] = {}
+        """Groups that have a `sync_schedule`."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
@@ -399,6 +403,10 @@ class ClusterState:
         node's word counts only while it is a member."""
         return task.is_anonymous or any(node not in self.members for node in task.vouched_by)
 
+    def needs_review(self, task: Task) -> bool:
+        """Return whether a locked cluster has yet to check this task, which may be a stranger's."""
+        return not task.is_reviewed and self.is_unowned(task)
+
     def load(self, task: Task) -> None:
         """Add a task without recording a change, for example from a snapshot."""
         _share_empty_dicts(task.spec)
@@ -412,6 +420,8 @@ class ClusterState:
         self.tasks[task.id] = task
         if task.listing:
             self.groups[task.id] = None
+        if task.spec.sync_schedule:
+            self.scheduled[task.id] = None
         self.by_state[task.state][task.seq] = task.id
         self.finished.add(task)
         if task.state is TaskState.PENDING:
@@ -572,6 +582,7 @@ class ClusterState:
 
     def _unindex(self, task: Task) -> None:
         self.groups.pop(task.id, None)
+        self.scheduled.pop(task.id, None)
         del self.by_state[task.state][task.seq]
         self.finished.remove(task)
         if task.state is TaskState.PENDING:

@@ -282,6 +282,18 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """The group waits until it is resumed. One that is paused stays so in any case."""
     absorbs: tuple[str, ...] = ()
     """The ids of groups with the same source and folder. They leave the list, and this one gets their keepers and files."""
+    is_scheduled: bool = False
+    """No user has asked for it now, so it is refused unless the group's schedule still applies."""
+
+
+class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):
+    """Record that a group was compared with its source; see `SyncCheck`."""
+
+    task: str
+    expected_hash: int
+    """See `Edit`."""
+    problem: str = ""
+    has_failed: bool = False
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
@@ -709,6 +721,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
     | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
+    | RecordSyncCheck
 )  # fmt: skip
 
 OLDEST_COMMAND_VERSION = 2

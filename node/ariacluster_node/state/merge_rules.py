@@ -7,7 +7,7 @@ import msgspec
 
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Seeding, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Seeding, SyncSchedule, Task, TaskSpec, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -98,6 +98,8 @@ def without_replacing(spec: TaskSpec) -> TaskSpec:
     if spec.group and spec.group.listing.replace_asked_at:
         listing = msgspec.structs.replace(spec.group.listing, replace_asked_at=0)
         spec = msgspec.structs.replace(spec, group=msgspec.structs.replace(spec.group, listing=listing))
+    if spec.sync_schedule:
+        spec = msgspec.structs.replace(spec, sync_schedule=SyncSchedule(spec.sync_schedule.interval_s))
     return spec
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 from ariacluster import credential_detection
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.option_changes import have_same_files, start_options
 from ariacluster.domain.seeding import wants_seeding
@@ -18,9 +19,11 @@ from ariacluster.domain.task import (
     FINAL,
     MAX_BITFIELD_BYTES,
     NO_DATA,
+    SYNCED_ON_SCHEDULE,
     CopyState,
     Document,
     Seeding,
+    SyncCheck,
     Task,
     TaskSpec,
     TaskState,
@@ -43,6 +46,7 @@ from ariacluster_node.state.commands import (
     Pause,
     RecordDocument,
     RecordSeeding,
+    RecordSyncCheck,
     Refusal,
     Release,
     Relink,
@@ -368,6 +372,10 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     old, new = task.spec, msgspec.structs.replace(command.spec, deliver_to=task.spec.deliver_to)
     if spec_hash(old) != command.expected_hash or not _is_same_group(old, new):
         return Refusal("conflict", "group.changed")
+    if not command.is_scheduled:
+        task = _without_sync_problem(task)
+    elif task.state not in SYNCED_ON_SCHEDULE or (state.lock and state.needs_review(task)):
+        return Refusal("conflict", "group.changed")
     is_paused = command.paused or task.state is TaskState.PAUSED
     pause_reason = task.reason if task.state is TaskState.PAUSED else ""
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
@@ -379,6 +387,23 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
             state.drop(twin)
     _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders)), at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
+
+
+def _record_sync_check(state: ClusterState, task: Task, command: RecordSyncCheck, at: int) -> Outcome:
+    if spec_hash(task.spec) != command.expected_hash:
+        return Refusal("conflict", "group.changed")
+    if command.problem and not task.sync_problem:
+        state.note(Kind.TASK_OUTDATED, detail=command.problem, task=task)
+    failures = task.last_sync_check.failures + 1 if command.has_failed else 0
+    state.put(msgspec.structs.replace(task, sync_check=SyncCheck(at=at, problem=command.problem, failures=failures)))
+    return None
+
+
+def _without_sync_problem(task: Task) -> Task:
+    """Return a group that a user has synced or edited. The next check comes at once, and tells whether that has helped."""
+    if not task.sync_problem:
+        return task
+    return msgspec.structs.replace(task, sync_check=SyncCheck(at=task.last_sync_check.at, must_repeat=True))
 
 
 def _is_same_group(old: TaskSpec, new: TaskSpec) -> bool:
@@ -417,6 +442,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("conflict", message("refused.edited", id=command.task))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
+    task = _without_sync_problem(task)
     if task.listing and new.deliver_to != old.deliver_to:
         folders = folders_of(state.members)
         task = keepers.with_targets(keepers.with_heirs(task, folders), named_folders(new.deliver_to, folders))
@@ -524,6 +550,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Retry: _retry,
     Relink: _relink,
     Sync: _sync,
+    RecordSyncCheck: _record_sync_check,
     Edit: _edit,
     SetQueuePosition: _set_queue_position,
     Cancel: _cancel,

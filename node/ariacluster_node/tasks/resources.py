@@ -5,16 +5,28 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import ASSIGNED, DOWNLOADED, Checkpoint, GroupSpec, Task, TaskState, Trouble
-from ariacluster.messages import message
+from ariacluster.domain.task import (
+    ASSIGNED,
+    DOWNLOADED,
+    SYNCED_ON_SCHEDULE,
+    Checkpoint,
+    GroupSpec,
+    Task,
+    TaskState,
+    Trouble,
+    sync_delay_ms,
+)
+from ariacluster.messages import message, text_fields
 from ariacluster.protocol.resources import (
     SERVER_WAITS,
     GroupResource,
     NamedId,
     SkippedResource,
+    SyncScheduleResource,
     TaskResource,
     TransferResource,
 )
+from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
@@ -76,6 +88,8 @@ class TaskResources:
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
             reason = message("file_error.no_target", node=task.spec.deliver_to)
+        if trouble is Trouble.OUTDATED:
+            reason = task.sync_problem
         reason = reason or self._reason(task, progress)
         if task.state is TaskState.QUEUED and reason.startswith(SERVER_WAITS):
             # For users, the task goes on waiting while a node tests the connection.
@@ -101,6 +115,7 @@ class TaskResources:
             include=list(spec.include),
             exclude=list(spec.exclude),
             skipped=SkippedResource.of(spec.listing.skipped),
+            sync=_sync_schedule(task, self._now),
         )
 
     def _waits_for_unreachable_nodes(self, task: Task) -> bool:
@@ -142,6 +157,21 @@ def spared_keepers(replica: Replica, task: Task, folders: Folders) -> list[str]:
     if not (replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder)):
         return []
     return [folders[folder].node_for(task).name for folder in other_keepers(task, replica.folder, folders)]
+
+
+def _sync_schedule(group: Task, now: int) -> SyncScheduleResource | None:
+    if (schedule := group.spec.sync_schedule) is None:
+        return None
+    check = group.last_sync_check
+    checked_at = max(0, min(check.at, now))
+    next_check_at = to_datetime(checked_at + sync_delay_ms(schedule, check))
+    return SyncScheduleResource(
+        every=schedule.interval_s,
+        replaces=schedule.replaces,
+        checked_at=to_datetime(checked_at),
+        next_check_at=next_check_at if group.state in SYNCED_ON_SCHEDULE else None,
+        **text_fields("problem", check.problem),
+    )
 
 
 def _download_progress(task: Task, group: GroupResource, progress: Progress | None) -> dict[str, Any]:

@@ -34,7 +34,16 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
-from ariacluster.domain.task import ClientPaths, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.task import (
+    MAX_SYNC_INTERVAL_S,
+    MIN_SYNC_INTERVAL_S,
+    ClientPaths,
+    SyncSchedule,
+    Task,
+    TaskSpec,
+    spec_hash,
+    spec_size,
+)
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -77,7 +86,7 @@ PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
 
 EMPTY_SPEC = TaskSpec(urls=())
 
-SPEC_FIELDS = TaskPatch.__struct_fields__
+SPEC_FIELDS = tuple(name for name in TaskPatch.__struct_fields__ if name in TaskCreate.__struct_fields__)
 """Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""
 
 _Item = TaskCreate | Callable[[], TaskCreate] | InvalidInput
@@ -396,6 +405,7 @@ class Submissions:
             document=old.document,
             from_rpc=old.from_rpc,
             group=old.group,
+            sync_schedule=patched_schedule(old, patch),
         )
         entered = TaskSpec(
             urls=(f"//{login}@",),
@@ -439,6 +449,21 @@ def refuse_group(task: Task) -> None:
     """Raise `InvalidTransition` for a group, because the action is about a single link."""
     if task.listing:
         raise InvalidTransition("group.is_group", id=task.id)
+
+
+def patched_schedule(spec: TaskSpec, patch: TaskPatch) -> SyncSchedule | None:
+    """Return the `sync_schedule` that an edit gives a task. Raises `InvalidInput`."""
+    old = spec.sync_schedule or SyncSchedule(0)
+    interval_s = old.interval_s if patch.sync_every is UNSET else patch.sync_every
+    if not interval_s:
+        if patch.sync_replaces and patch.sync_every is UNSET:
+            raise InvalidInput("sync.no_interval", field="sync_replaces")
+        return None
+    if not (spec.group and spec.urls):
+        raise InvalidInput("sync.no_folder", field="sync_every")
+    if not MIN_SYNC_INTERVAL_S <= interval_s <= MAX_SYNC_INTERVAL_S:
+        raise InvalidInput("sync.bad_interval", field="sync_every")
+    return SyncSchedule(interval_s, old.replaces if patch.sync_replaces is UNSET else patch.sync_replaces)
 
 
 def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:

@@ -252,3 +252,14 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
             assert f"--hf-endpoint {hub}" in " ".join((await preview(*arguments)).err.split()) and not tokens
         await preview("hf://org/model", "--hf-token", "given", "--hf-endpoint", hub)
         assert tokens == {"Bearer given"}
+
+
+async def test_interval_is_set_shown_and_turned_off(site: Site) -> None:
+    link = site.publish("daily", {"a.txt": "1"})
+    await site.run("add", link, "--every", "1d", "--replace", "--watch")
+    shown = (await site.run("task", "show", "daily")).out
+    assert "every 1 d, replaces changed files" in shown
+    assert "next check" in shown
+    await site.run("task", "edit", "daily", "--every", "off")
+    assert "next check" not in (await site.run("task", "show", "daily")).out
+    assert "Only a folder or model" in (await site.run("add", f"{link}a.txt", "--every", "1d", code=1)).err

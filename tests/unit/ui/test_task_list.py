@@ -53,7 +53,7 @@ class TestActions:
     def test_bulk_actions_are_those_of_the_api(self) -> None:
         assert {one.request or name for name, one in ACTIONS.items() if one.bulk} == set(TASK_BULK_ACTIONS)
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
-        others = {"cancel_copies", "resume_seeding", "stop_seeding", "sync"}
+        others = {"cancel_copies", "resume_seeding", "stop_seeding", "sync", "replace_changed", "edit_schedule"}
         repairs = {"keep", "trust", "log_in", "redownload", "add_folder", "exclude_failed", "accept_skipped"}
         assert by_status == ACTIONS.keys() - others - repairs
 

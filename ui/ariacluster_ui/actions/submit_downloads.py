@@ -14,7 +14,7 @@ from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
-from ariacluster_ui.actions.task_dialogs import parse_tags
+from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
@@ -176,6 +176,7 @@ def parse_group(form: dict[str, Any]) -> GroupCreate:
         replace=bool(folder.get("replace")),
         listing=str(folder.get("listing") or ""),
         detect=bool(folder.get("detect")),
+        sync_every=parse_interval(folder) or None,
     )
 
 

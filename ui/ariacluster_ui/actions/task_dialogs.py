@@ -22,6 +22,7 @@ from ariacluster_ui.dialog import (
     Field,
     Submit,
     button_field,
+    checkbox_field,
     files_field,
     link_field,
     open_dialog,
@@ -32,7 +33,7 @@ from ariacluster_ui.dialog import (
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
-from ariacluster_ui.presenters.groups import change_rows, path_in_group, replace_action, result_text
+from ariacluster_ui.presenters.groups import change_rows, interval_options, path_in_group, replace_action, result_text
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
@@ -61,6 +62,7 @@ class TaskDialogs(TaskActions):
             "trust": self.trust,
             "edit": self.edit,
             "edit_delivery": self.edit_delivery,
+            "edit_schedule": self.edit_schedule,
             "share": partial(self.share, file=file),
             "copy": self.copy,
             "add_folder": self.add_folder,
@@ -68,8 +70,8 @@ class TaskDialogs(TaskActions):
         dialog = dialogs.get(action)
         if dialog is not None:
             dialog(task)
-        elif action == "sync":
-            await self.sync(task)
+        elif action in ("sync", "replace_changed"):
+            await self.sync(task, replace=action == "replace_changed")
         elif action == "accept_skipped":
             self.accept_skipped(task)
         elif action == "exclude_failed":
@@ -297,6 +299,19 @@ class TaskDialogs(TaskActions):
         ]
         open_dialog(t("task.do.edit_delivery"), t("task.delivery.text"), action=t("save"), submit=submit, fields=fields)
 
+    def edit_schedule(self, task: TaskResource) -> None:
+        async def submit(values: dict[str, Any]) -> None:
+            patch = TaskPatch(sync_every=parse_interval(values), sync_replaces=bool(values.get("sync_replaces")))
+            await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
+
+        sync = task.group.sync if task.group else None
+        every = sync.every if sync else 0
+        fields = [
+            select_field("sync_every", t("sync.every"), str(every), interval_options(every)),
+            checkbox_field("sync_replaces", t("sync.replaces"), bool(sync and sync.replaces)),
+        ]
+        open_dialog(t("task.do.edit_schedule"), t("sync.help"), action=t("save"), submit=submit, fields=fields)
+
     def choose_files(self, live: LiveResource) -> None:
         """Change which files of a torrent are downloaded."""
         if (task := self._current_task()) is None or not live.files:
@@ -407,6 +422,11 @@ def parse_tags(text: str, field: str) -> dict[str, str]:
             raise InvalidInput("tags.invalid", text=part, field=field)
         tags[key] = value
     return tags
+
+
+def parse_interval(values: dict[str, Any]) -> int:
+    """Return the seconds between two syncs that a form asks for; 0 for none."""
+    return _parse_number(str(values.get("sync_every", 0)), "sync_every")
 
 
 def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:

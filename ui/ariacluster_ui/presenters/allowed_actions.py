@@ -42,6 +42,8 @@ ACTIONS: dict[str, Action] = {
     "edit_delivery": Action("pencil", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
     "sync": Action("refresh-cw", form=True, bulk=False),
+    "replace_changed": Action("refresh-cw", form=True, bulk=False),
+    "edit_schedule": Action("clock", form=True, bulk=False),
     "exclude_failed": Action("check", form=True, bulk=False),
     "accept_skipped": Action("check", form=True, bulk=False),
     "add_folder": Action("folder", form=True, bulk=False),
@@ -86,7 +88,7 @@ GROUP_ACTIONS = (
         "log_in",
         "edit",
     ),
-    *("share", "copy", "move", "verify", "edit_delivery", "cancel", "remove", "delete"),
+    *("share", "copy", "move", "verify", "edit_delivery", "edit_schedule", "cancel", "remove", "delete"),
 )
 """All that a group can have, the most common action first."""
 
@@ -124,7 +126,7 @@ def _group_actions(task: TaskResource, group: GroupResource, actions: list[str])
     offered = {*actions, "edit_delivery"}
     has_files = "completed" in group.files_by_status
     if task.urls:
-        offered.add("sync")
+        offered |= {"sync", "edit_schedule"}
     if has_files:
         offered.add("delete")
     if task.status == "failed":

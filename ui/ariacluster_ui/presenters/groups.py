@@ -8,8 +8,12 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
 from ariacluster.protocol.resources import FILE_STATES, TaskFileResource, TaskResource
+from ariacluster.units import DAY, HOUR, exact_duration
 from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS, skipped_rows
+
+SYNC_INTERVALS = {HOUR: "hour", DAY: "day", 7 * DAY: "week"}
+"""The seconds that the web app offers between two syncs."""
 
 
 class Choice(NamedTuple):
@@ -93,9 +97,17 @@ def preview_row(preview: GroupPreview) -> dict[str, Any]:
             preview.space_problem_code, preview.space_problem_values, preview.space_problem
         ),
         "group": preview.group,
+        "intervals": interval_options(),
         "changes": change_rows(preview.changes if preview.group else odd_entries),
         "changed": preview.changes.changed.count,
     }
+
+
+def interval_options(current: int = 0) -> dict[str, str]:
+    """Return the labels of the intervals by their seconds. The `current` one may come from the command line."""
+    labels = {current: t("sync.every.other", time=exact_duration(current)), 0: t("sync.every.off")}
+    labels |= {seconds: t(f"sync.every.{name}") for seconds, name in SYNC_INTERVALS.items()}
+    return {str(seconds): labels[seconds] for seconds in sorted(labels)}
 
 
 def result_text(result: GroupResult, *, replace: bool = False) -> str:

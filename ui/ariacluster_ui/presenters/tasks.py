@@ -9,12 +9,13 @@ import msgspec
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
-from ariacluster.domain.task import ATTENTION
+from ariacluster.domain.task import ATTENTION, Trouble
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.resources import (
     LiveResource,
     LocationResource,
     SkippedResource,
+    SyncScheduleResource,
     TaskResource,
     TransferResource,
 )
@@ -41,7 +42,7 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
 ASSIGNED = ("queued", "downloading", "completed")
 """In these states, `reason` says why the node was chosen; in the others, why the task waits."""
 
-FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.")
+FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.", "sync.")
 """Reason codes with these prefixes describe the files, not the choice of the node."""
 
 TRANSFER_PROGRESS = ("copy.to", "copy.delivering")
@@ -156,6 +157,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
         "skipped": skipped_rows(task.group.skipped) if task.group else [],
         "source": task.group and {name: getattr(task.group, name) for name in ("revision", "include", "exclude")},
+        "sync": _sync_row(task.group.sync) if task.group and task.group.sync else None,
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
         "group": _group_row(task),
@@ -312,12 +314,24 @@ def _group_row(task: TaskResource) -> dict[str, Any] | None:
     return row | {"kept": True} if any(place.kept_files for place in task.locations) else row
 
 
+def _sync_row(sync: SyncScheduleResource) -> dict[str, Any]:
+    return {
+        "every": sync.every,
+        "replaces": sync.replaces,
+        "checked": round(sync.checked_at.timestamp()),
+        "next": round(sync.next_check_at.timestamp()) if sync.next_check_at else None,
+        "problem": message_or_text(sync.problem_code, sync.problem_values, sync.problem),
+    }
+
+
 def _reason(task: TaskResource) -> str:
     if task.has_lost_files and task.damaged:  # without the advice to retry, because there is a button for that
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
     if task.reason_code.startswith("group.skipped"):  # The page lists these entries, and has buttons for the commands.
         return "task.reason.skipped"
+    if task.reason_code == "sync.changed":  # The page has buttons for these commands, too.
+        return "task.reason.changed"
     return message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
 
 
@@ -343,6 +357,10 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
 
 
 def _group_advice(task: TaskResource) -> dict[str, Any] | None:
+    if task.attention == Trouble.OUTDATED:
+        # A plain sync would give a model the files of two commits.
+        action = "replace_changed" if task.reason_code == "sync.changed" else "sync"
+        return {"text": "task.advice.outdated", "actions": [action, "edit_schedule"]}
     if task.status != "failed":
         return None
     actions = [action for action in allowed_actions(task) if action in ("retry", "exclude_failed")]

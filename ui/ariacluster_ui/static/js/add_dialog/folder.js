@@ -17,6 +17,7 @@ export const FolderPreview = {
   emits: ["preview", "status", "file", "leave"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
+    syncEvery: "0", // seconds; not among the `fields`, because it doesn't change the preview
     preview: null,
     files: [],
     wanted: [],
@@ -50,6 +51,10 @@ export const FolderPreview = {
   },
   watch: {
     query: "list",
+    // The check box is hidden again, and must not replace any files.
+    syncEvery(seconds) {
+      if (seconds === "0") this.fields.replace = false;
+    },
     status: {
       immediate: true,
       handler(status) {
@@ -62,7 +67,8 @@ export const FolderPreview = {
     url,
     size: format.size,
     request() {
-      return { ...this.fields, url: this.link.url, listing: this.preview?.listing, wanted: this.wanted };
+      const { fields, link, preview, wanted, syncEvery } = this;
+      return { ...fields, url: link.url, listing: preview?.listing, wanted, sync_every: syncEvery };
     },
     list() {
       lastRequest += 1;
@@ -97,7 +103,7 @@ export const FolderPreview = {
   <template v-if="preview && !error">
     <template v-if="preview.group"><p>{{ t('folder.known') }} <a :href="url('/tasks/' + preview.group)" @click="$emit('leave')">{{ t('add.show_existing') }}</a></p>
       <GroupChanges :rows="preview.changes"/>
-      <label v-if="preview.changed" class="ac-check"><input type="checkbox" v-model="fields.replace"><span>{{ t('folder.replace', {n: preview.changed}) }}</span></label></template>
+      <label v-if="preview.changed && syncEvery === '0'" class="ac-check"><input type="checkbox" v-model="fields.replace"><span>{{ t('folder.replace', {n: preview.changed}) }}</span></label></template>
     <GroupChanges v-else-if="preview.changes.length" :rows="preview.changes"/>
     <p v-if="spaceWarning" class="ac-warning" role="alert">{{ spaceWarning }}</p>
     <FileChoice v-if="files.length" :files="files" v-model="wanted" whole-paths/>
@@ -106,6 +112,8 @@ export const FolderPreview = {
   </template>
   <div class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
     <textarea v-model="fields[name]" :name="name" :rows="Math.min(4, fields[name].split('\\n').length)" autocomplete="off" autocapitalize="off" spellcheck="false"></textarea><small>{{ t('folder.patterns.' + name + '_help') }}</small></label></div>
+  <label v-if="preview" class="ac-field"><span>{{ t('sync.every') }}</span><select v-model="syncEvery" name="sync_every"><option v-for="(label, seconds) in preview.intervals" :key="seconds" :value="seconds">{{ preview.group && seconds === '0' ? t('tasks.edit.keep') : label }}</option></select></label>
+  <label v-if="syncEvery !== '0'" class="ac-check"><input type="checkbox" v-model="fields.replace" name="sync_replaces"><span>{{ t('sync.replaces') }}<small class="ac-muted">{{ t('sync.help') }}</small></span></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.token') }}</span><input v-model="fields.token" type="password" name="token" autocomplete="new-password"><small>{{ t('folder.token_help') }}</small></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.hub') }}</span><input v-model.lazy="fields.hub" name="hub" inputmode="url" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('folder.hub_help') }}</small></label>
 </div>`,

@@ -1,8 +1,8 @@
-// The values to enter in an aria2 client, named and ordered as in its own form.
+// The values to enter in an aria2 client, named and ordered as in its own form, and those for clients of Hugging Face.
 import { Icon, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { copyAndConfirm } from "ariacluster/controls/copyable.js";
 
-const PROGRAMS = ["sonarr", "ariang", "extension", "other"];
+const PROGRAMS = ["sonarr", "ariang", "extension", "hub", "other"];
 const ROOT = "/downloads"; // the name of the download folder on every node
 
 // `rows`: {label, help} with a `value` to copy, a `text` to read, or `token` for the button that creates one.
@@ -45,14 +45,16 @@ export default {
     version: () => [state.summary.connected, state.summary.node?.id, state.summary.access_version].join(),
     program: () => PROGRAMS.find((name) => name === queryParams().get("program")) || PROGRAMS[0],
     connection() {
-      const { host, port, https, secret: kind } = this.setup;
+      const { host, port, api_port: apiPort, https, secret: kind } = this.setup;
       const urlHost = host.includes(":") ? `[${host}]` : host;
-      const address = (scheme, path) => `${scheme}${https ? "s" : ""}://${urlHost}:${port}${path}`;
+      const address = (scheme, path, at = port) => `${scheme}${https ? "s" : ""}://${urlHost}:${at}${path}`;
       const secret =
         kind === "token"
           ? { ...choice("secret"), token: true, help: this.program === "ariang" ? t("connect.admin_token") : "" }
           : choice("secret", t(`connect.secret.${kind}`));
       const jsonRpc = row("json_url", address("http", "/jsonrpc"));
+      const hub = [row("hub_endpoint", `export HF_ENDPOINT=${address("http", "/hf", apiPort)}`)];
+      if (kind === "token") hub.push(row("hub_token", "export HF_TOKEN=", t("connect.hub_token")), secret);
       return {
         sonarr: [
           row("host", host),
@@ -70,6 +72,7 @@ export default {
           secret,
         ],
         extension: [jsonRpc, secret],
+        hub,
         other: [jsonRpc, row("ws_url", address("ws", "/jsonrpc")), row("xml_url", address("http", "/rpc")), secret],
       }[this.program];
     },
@@ -102,7 +105,7 @@ export default {
   methods: { t, url, setQuery },
   template: `
 <div class="ac-settings ac-connect">
-  <p class="ac-muted">{{ t('connect.intro') }}</p>
+  <p class="ac-muted">{{ t(program === 'hub' ? 'connect.hub_intro' : 'connect.intro') }}</p>
   <div class="ac-filters" role="group" :aria-label="t('connect.program')"><button v-for="name in programs" :key="name" type="button" class="ac-filter" :aria-pressed="name === program ? 'true' : 'false'" @click="setQuery({program: name})">{{ t('connect.program.' + name) }}</button></div>
   <div v-if="!setup" class="ac-skeleton"></div>
   <template v-else>
@@ -113,12 +116,12 @@ export default {
         <ValueList :rows="connection" @token="$emit('token', program === 'other' ? '' : program)"/>
         <small v-if="otherHost" class="ac-muted">{{ t('connect.other_host', {host: otherHost}) }}</small>
         <small v-if="program === 'ariang' && setup.secret === 'none'" class="ac-muted">{{ t('connect.ariang_origin') }}</small></div></section>
-    <section class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ t(program === 'sonarr' ? 'connect.files.mapping' : readsFiles ? 'connect.files.folder' : 'connect.files.text') }}</p></div>
+    <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ t(program === 'sonarr' ? 'connect.files.mapping' : readsFiles ? 'connect.files.folder' : 'connect.files.text') }}</p></div>
       <div class="ac-connect-body">
         <p v-if="setup.scattered" class="ac-warning"><b>{{ t('connect.scattered') }}</b> {{ t('connect.scattered_text', {setting: t('set.deliver_to')}) }} <a :href="url('/settings?focus=deliver_to')">{{ t('connect.open_settings') }}</a></p>
         <ValueList :rows="paths"/>
         <small v-if="readsFiles" class="ac-muted">{{ program === 'sonarr' ? t('connect.mapping_help') : t('connect.alias_help', {setting: t('set.path_aliases')}) }} <a v-if="program !== 'sonarr'" :href="url('/settings?focus=path_aliases')">{{ t('connect.open_settings') }}</a></small></div></section>
-    <section class="ac-card ac-section" :aria-label="t('connect.seeding')"><div class="ac-section-head"><Icon name="arrow-up"/><h2>{{ t('connect.seeding') }}</h2><p>{{ t('connect.seeding.text') }}</p></div>
+    <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.seeding')"><div class="ac-section-head"><Icon name="arrow-up"/><h2>{{ t('connect.seeding') }}</h2><p>{{ t('connect.seeding.text') }}</p></div>
       <div class="ac-connect-body"><ValueList v-if="seeding.length" :rows="seeding"/><p v-else>{{ t('connect.seeding.off') }}</p>
         <button type="button" class="ac-button" @click="$emit('seeding')"><Icon name="pencil"/>{{ t('connect.seeding.edit') }}</button></div></section>
   </template>

@@ -30,6 +30,18 @@ const SEARCH_DELAY_MS = 250;
 const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
+function syncFacts({ sync, status }) {
+  const time = format.duration(sync.every);
+  const facts = [
+    { name: t("sync.every"), text: t(sync.replaces ? "sync.every.replacing" : "sync.every.other", { time }) },
+    { name: t("sync.last_check"), text: format.dateTime(sync.checked) },
+    { name: t("sync.next_check"), text: sync.next ? format.dateTime(sync.next) : t("sync.no_next_check") },
+  ];
+  // The summary shows the problem of a completed folder.
+  if (sync.problem && status !== "completed") facts.push({ name: t("sync.problem"), text: translate(sync.problem) });
+  return facts;
+}
+
 export default {
   components: {
     CopiesCard,
@@ -166,6 +178,7 @@ export default {
       if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
       for (const name of ["include", "exclude"].filter((one) => task.source?.[one].length))
         facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
+      if (task.sync) facts.push(...syncFacts(task));
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.unsynced)
         facts.push({ name: t("topology.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });

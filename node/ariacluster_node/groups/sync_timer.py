@@ -1,0 +1,97 @@
+"""Check the groups that have a `SyncSchedule` when they are due.
+
+The time of the last check is in the replicated state. So a new leader continues where the old one has stopped, and a group
+is checked once, however many intervals have passed.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import structlog
+
+from ariacluster.credential_detection import redact_message
+from ariacluster.domain.errors import AriaClusterError, explain
+from ariacluster.domain.task import SYNCED_ON_SCHEDULE, Task, spec_hash, sync_delay_ms
+from ariacluster.messages import message, shorten
+from ariacluster_node.groups.service import Groups
+from ariacluster_node.state.commands import Command, RecordSyncCheck
+from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS, MAX_PAUSE_S
+from ariacluster_node.system.concurrency import WakeEvent
+
+log = structlog.get_logger()
+
+TICK_S = 10.0
+"""A check may begin this much too late."""
+
+MAX_CHECKS = 3
+"""Checks at the same time. A listing can take ten minutes, and the other groups must not wait for it."""
+
+
+class SyncTimer:
+    """Runs on every node. `refresh_reports` fetches the free disk space of the other nodes."""
+
+    def __init__(self, groups: Groups, refresh_reports: Callable[[], Awaitable[None]]) -> None:
+        self._groups = groups
+        self._replica = groups.replica
+        self._refresh_reports = refresh_reports
+        self._wake = WakeEvent()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        running: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as checks:
+            while True:
+                running = {group_id: check for group_id, check in running.items() if not check.done()}
+                waiting = [group for group in self.due_groups() if group.id not in running]
+                for group in waiting[: MAX_CHECKS - len(running)]:
+                    running[group.id] = checks.create_task(self.check(group))
+                await self._wake.wait(TICK_S)
+
+    def due_groups(self) -> list[Task]:
+        """Return the groups that this node must check now, beginning with the one that has waited longest."""
+        if self._replica.stale:
+            return []
+        state, now = self._replica.state, self._groups.clock.now()
+        groups = (state.tasks[task_id] for task_id in state.scheduled)
+        due = [group for group in groups if _is_due(group, now) and self._is_responsible_for(group)]
+        return sorted(due, key=lambda group: group.last_sync_check.at)
+
+    def _is_responsible_for(self, group: Task) -> bool:
+        """The leader checks a group, unless it is pinned: a link to `localhost` or into a VPN works only on its node."""
+        me = self._replica.state.members.get(self._replica.node_id)
+        if group.spec.node and me:
+            return group.spec.node in me.references
+        return self._replica.leads_tasks
+
+    async def check(self, group: Task) -> None:
+        """Sync the group if its source has changed, and record the result. It stays due if a user has changed it meanwhile."""
+        try:
+            outcomes = await self._replica.propose(await self._commands_for(group))
+        except AriaClusterError as error:
+            log.warning("check of a folder not recorded", task=group.id, reason=error.detail)
+            await asyncio.sleep(MAX_PAUSE_S)
+            return
+        if not any(outcomes):  # After a refusal, the same group would be listed again without a pause.
+            self._wake()
+
+    async def _commands_for(self, group: Task) -> list[Command]:
+        expected_hash = spec_hash(group.spec)
+        if self._replica.state.lock and self._replica.state.needs_review(group):
+            return [RecordSyncCheck(group.id, expected_hash, message("sync.unreviewed", id=group.id))]
+        try:
+            await self._refresh_reports()
+            return await self._groups.scheduled_sync(group)
+        except Exception as error:
+            if not isinstance(error, AriaClusterError):
+                log.exception("check of a folder failed", task=group.id)
+            reason = shorten(redact_message(explain(error)), MAX_MESSAGE_CHARS)
+            problem = message("sync.failed", id=group.id, error=reason)
+            return [RecordSyncCheck(group.id, expected_hash, problem, has_failed=True)]
+
+
+def _is_due(group: Task, now: int) -> bool:
+    if group.spec.sync_schedule is None or group.state not in SYNCED_ON_SCHEDULE:
+        return False
+    check = group.last_sync_check
+    # The last check is far in the future if a wrong clock was corrected since.
+    return abs(now - check.at) >= sync_delay_ms(group.spec.sync_schedule, check)

@@ -1,0 +1,274 @@
+"""Groups are synced at their intervals."""
+
+import asyncio
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import FailureKind, Result, SyncSchedule, Task, TaskSpec, TaskState
+from ariacluster.protocol.groups import GroupCreate, SyncRequest
+from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.protocol.resources import SyncScheduleResource
+from ariacluster.units import DAY, MINUTE
+from ariacluster_node.sources.interface import Listing
+from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Pause, SetLock, Start
+from ariacluster_node.storage.interface import FileRow, ManifestFile
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.passwords import create_lock
+from tests.support.fakes.lister import FakeLister, FakeListing
+from tests.support.fakes.site import ROOM, FakeSite, SiteNode, until
+
+LINK = "http://origin/d/"
+
+
+class Home(FakeSite):
+    """The nodes `a` and `b`, which see the same server. `a` leads, and keeps the groups."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.listings: dict[str, FakeListing] = {}
+        self.rows: dict[int, FileRow] = {}
+
+    @property
+    def node(self) -> SiteNode:
+        return self.nodes["a"]
+
+    @property
+    def group(self) -> Task:
+        return self.node.task_actions.find("d")
+
+    @property
+    def shown(self) -> SyncScheduleResource:
+        group = self.node.task_actions.show("d").group
+        assert group
+        assert group.sync
+        return group.sync
+
+    def serve(self, commit: str = "", link: str = LINK, **sizes: int) -> None:
+        entries = [Entry(path=name, url=link + commit + name, size=size, version="1") for name, size in sizes.items()]
+        self.listings[link] = FakeListing("index", link.split("/")[-2], entries, commit)
+
+    async def add(self, link: str = LINK, sync_every: int | None = DAY, **fields: Any) -> None:
+        await self.node.groups.add(GroupCreate(url=link, sync_every=sync_every, **fields), by_owner=False)
+
+    async def download(self, name: str = "d") -> None:
+        group = self.node.task_actions.find(name)
+        attempt = group.attempt + 1
+        entries = [entry async for entry in self.node.groups.downloaded.entries(group)]
+        for number, entry in enumerate(entries, 1):
+            path = f"{name}/{entry.path}"
+            file = ManifestFile(name=path, path=path, size=entry.size or 0, modified=0, changed_at=entry.changed_at)
+            self.rows[number] = FileRow(file)
+        result = Result(total_bytes=1, file_count=len(entries), manifest=group.id, attempt=attempt)
+        await self.commit(
+            Assign(group.id, attempt, self.node.me.id, ""),
+            Start(group.id, attempt),
+            Complete(group.id, attempt, result),
+        )
+
+    async def wait(self, seconds: float) -> list[str]:
+        """Let time pass, run the checks that are due, and return the names of the nodes that have run them."""
+        self.clock.advance(seconds)
+        self.report_from("a", "b")
+        due = [(node, group) for node in self.nodes.values() for group in node.sync_timer.due_groups()]
+        for node, group in due:
+            await node.sync_timer.check(group)
+        await self.settled()
+        return [node.me.name for node, _ in due]
+
+    def events(self, kind: Kind) -> int:
+        return sum(entry.kind is kind for entry in self.node.replica.state.history.entries)
+
+
+@pytest.fixture
+async def home(monkeypatch: pytest.MonkeyPatch) -> Home:
+    home = Home()
+
+    async def rows_of(*_: object) -> dict[int, FileRow]:
+        return home.rows
+
+    async def do_nothing(*_: object) -> None:
+        pass
+
+    for node in await home.up("ab"):
+        assert isinstance(node.groups.lister, FakeLister)
+        node.groups.lister.listings = home.listings
+        monkeypatch.setattr(node.task_files, "rows", rows_of)
+        monkeypatch.setattr(node.task_files, "refresh", do_nothing)
+        monkeypatch.setattr(node.sync_timer, "_refresh_reports", do_nothing)
+    home.serve(x=1)
+    return home
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+async def test_check_without_changes_leaves_no_trace(home: Home, replaces: bool) -> None:
+    home.serve("first", x=1)
+    await home.add(replace=replaces)
+    await home.download()
+    before, last_event = home.group, home.node.replica.state.history.seq
+    home.serve("second", x=1)
+    assert await home.wait(DAY - 1) == []
+    assert await home.wait(1) == ["a"]
+    assert replace(home.group, sync_check=None) == before
+    assert home.node.replica.state.history.seq == last_event
+    assert home.shown.checked_at.timestamp() == home.clock.now() / 1000
+
+
+async def test_missed_checks_run_once_and_not_again_on_a_new_leader(home: Home) -> None:
+    await home.add()
+    await home.download()
+    assert await home.wait(10 * DAY) == ["a"]
+    await home.node.replica.consensus.transfer(to=home.nodes["b"].me.id, timeout=1)
+    await until(lambda: home.nodes["b"].replica.leads_tasks)
+    assert await home.wait(MINUTE) == []
+    assert await home.wait(DAY) == ["b"]
+
+
+async def test_pinned_group_is_checked_by_its_node(home: Home) -> None:
+    await home.add()
+    await home.download()
+    await home.node.task_actions.edit("d", TaskPatch(node="b"))
+    assert await home.wait(DAY) == ["b"]
+
+
+async def test_folder_gets_new_files_and_reports_changed_ones(home: Home) -> None:
+    await home.add()
+    await home.download()
+    home.serve(x=2, y=1)
+    await home.wait(DAY)
+    assert home.group.state is TaskState.PENDING
+    await home.download()
+    assert home.node.task_actions.show("d").attention == "outdated"
+    assert [row.file.size for row in home.rows.values()] == [1, 1]
+    await home.wait(DAY)
+    assert (home.shown.problem_code, home.events(Kind.TASK_OUTDATED)) == ("sync.changed", 1)
+
+
+async def test_model_keeps_its_commit_until_it_may_be_replaced(home: Home) -> None:
+    home.serve("first", x=1)
+    await home.add()
+    await home.download()
+    before = home.group
+    home.serve("second", x=2, y=1)
+    await home.wait(DAY)
+    assert (replace(home.group, sync_check=None), home.shown.problem_code) == (before, "sync.changed")
+    await home.node.task_actions.edit("d", TaskPatch(sync_replaces=True))
+    assert await home.wait(0) == ["a"]
+    await home.download()
+    assert [row.file.size for row in home.rows.values()] == [2, 1]
+    assert home.node.task_actions.show("d").attention is None
+
+
+async def test_model_gets_no_new_files_beside_those_that_its_commit_has_deleted(home: Home) -> None:
+    home.serve("first", config=1, weights=2)
+    await home.add()
+    await home.download()
+    home.serve("second", config=1, part1=1, part2=1)
+    await home.wait(DAY)
+    assert (home.group.state, home.shown.problem_code) == (TaskState.COMPLETED, "sync.changed")
+
+
+@pytest.mark.parametrize("command", [None, Pause, Cancel])
+async def test_running_or_stopped_group_is_left_alone(home: Home, command: type[Pause | Cancel] | None) -> None:
+    await home.add()
+    if command:
+        await home.commit(command(home.group.id))
+    assert await home.wait(2 * DAY) == []
+    assert home.shown.next_check_at is None
+
+
+async def test_group_that_is_canceled_during_its_check_stays_so(home: Home) -> None:
+    await home.add()
+    await home.commit(Assign(home.group.id, 1, home.node.me.id, ""))
+    await home.commit(Fail(home.group.id, 1, FailureKind.LINK, 3, "Gone.", 0.5, permanent=True))
+    failed = home.group
+    await home.wait(DAY)
+    assert home.group.state is TaskState.PENDING
+    await home.commit(Cancel(failed.id))
+    await home.node.sync_timer.check(replace(home.group, state=TaskState.FAILED))
+    assert home.node.task_actions.show("d").status == "canceled"
+
+
+async def test_failed_check_is_shown_and_repeated_with_growing_pauses(home: Home) -> None:
+    await home.add()
+    await home.download()
+    home.listings.clear()
+    await home.wait(DAY)
+    task = home.node.task_actions.show("d")
+    assert (task.status, task.attention, task.reason_code) == ("completed", "outdated", "sync.failed")
+    assert [await home.wait(5 * MINUTE) for _ in range(3)] == [["a"], [], ["a"]]
+    assert home.events(Kind.TASK_OUTDATED) == 1
+    home.serve(x=1)
+    await home.wait(20 * MINUTE)
+    assert home.node.task_actions.show("d").attention is None
+
+
+async def test_files_that_do_not_fit_are_a_problem(home: Home) -> None:
+    await home.add()
+    await home.download()
+    home.serve(x=1, y=2 * ROOM)
+    await home.wait(DAY)
+    assert home.group.state is TaskState.COMPLETED
+    assert home.shown.problem_values["error"]["code"] == "group.no_space"
+
+
+async def test_silent_server_holds_up_no_other_group(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    home.serve(link="http://silent/s/", x=1)
+    for link, name in (("http://silent/s/", "s"), (LINK, "d")):
+        await home.add(link)
+        await home.download(name)
+    list_files = home.node.groups.lister.list_files
+
+    async def list_slowly(spec: TaskSpec, **options: Any) -> Listing:
+        if spec.out == "s":
+            await asyncio.Event().wait()
+        return await list_files(spec, **options)
+
+    monkeypatch.setattr(home.node.groups.lister, "list_files", list_slowly)
+    home.clock.advance(DAY)
+    async with background_tasks(home.node.sync_timer.run()):
+        await until(lambda: home.group.sync_check is not None)
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+async def test_schedule_of_a_stranger_waits_for_a_review_after_the_lock(home: Home, replaces: bool) -> None:
+    await home.add(replace=replaces)
+    await home.download()
+    for node in home.nodes.values():
+        node.replica.state.put(replace(home.group, is_anonymous=True))
+    await home.commit(SetLock(create_lock("a long password"), home.node.replica.state.access_version))
+    home.serve(x=1, y=1)
+    await home.wait(DAY)
+    assert (home.group.state, home.shown.problem_code) == (TaskState.COMPLETED, "sync.unreviewed")
+    await home.node.groups.sync("d", SyncRequest())
+    assert home.group.state is (TaskState.PAUSED if replaces else TaskState.PENDING)
+    assert home.group.spec.sync_schedule == SyncSchedule(DAY, replaces=False)
+    assert not home.node.replica.state.needs_review(home.group)
+
+
+async def test_schedule_changes_only_on_request(home: Home) -> None:
+    await home.add(replace=True)
+    await home.add(sync_every=None)
+    await home.node.task_actions.edit("d", TaskPatch(priority="high"))
+    assert home.group.spec.sync_schedule == SyncSchedule(DAY, replaces=True)
+    await home.add(sync_every=MINUTE)
+    assert home.group.spec.sync_schedule == SyncSchedule(MINUTE, replaces=False)
+    await home.node.task_actions.edit("d", TaskPatch(sync_every=None))
+    assert not home.node.replica.state.scheduled
+
+
+async def test_invalid_schedules_are_refused(home: Home) -> None:
+    for seconds in (-1, 59, 2**70):
+        with pytest.raises(InvalidInput, match="interval must be"):
+            await home.add(sync_every=seconds)
+    with pytest.raises(InvalidInput, match="Only a folder"):
+        await home.node.groups.add(GroupCreate(text=f"{LINK}x", name="list", sync_every=DAY), by_owner=False)
+    single = await home.node.submit(TaskCreate(url=f"{LINK}x"))
+    with pytest.raises(InvalidInput, match="Only a folder"):
+        await home.node.task_actions.edit(single.id, TaskPatch(sync_every=DAY))
+    with pytest.raises(InvalidInput, match="not synced at an interval"):
+        await home.node.task_actions.edit(single.id, TaskPatch(sync_replaces=True))
