@@ -210,6 +210,13 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`."""
     revision: str = ""
     listing: StoredListing = StoredListing()
+    tree: str = ""
+    """For a model: the digest of a page with all files of `revision`, selected or not. The mirror answers from it without the
+    internet. Empty if the link names only a part of the repository, or if its files need several pages."""
+    is_mirrored: bool = False
+    """The mirror has added the group. It has the files of one commit that programs have asked for."""
+    refs: tuple[str, ...] = ()
+    """For a mirrored group: the branches and tags under which programs have asked for its commit."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE
@@ -559,6 +566,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def sync_problem(self) -> str:
         """A message that says why its schedule can't keep the group up to date; empty if all is well."""
         return self.sync_check.problem if self.sync_check else ""
+
+    @property
+    def is_mirrored(self) -> bool:
+        """See `GroupSpec.is_mirrored`."""
+        return self.spec.group is not None and self.spec.group.is_mirrored
 
     @property
     def assigned_to(self) -> str | None:

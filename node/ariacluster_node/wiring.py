@@ -18,8 +18,8 @@ from ariacluster.node_settings import Settings
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
+from ariacluster_node.api import hub_mirror, peers
 from ariacluster_node.api import metrics as metrics_api
-from ariacluster_node.api import peers
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.security import RequestGuard
@@ -71,6 +71,10 @@ from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.service import LockService
+from ariacluster_node.models.hub_catalog import HubCatalog
+from ariacluster_node.models.known_models import KnownModels
+from ariacluster_node.models.mirror import Mirror
+from ariacluster_node.models.mirror_downloads import MirrorDownloads
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.sources.interface import Lister
@@ -190,6 +194,7 @@ class Wiring:
             arrivals.run,
             self.home_networks.run,
             self.attention.run,
+            self.hub_catalog.run,
         ]
 
     def cluster_services(self) -> list[Service]:
@@ -225,6 +230,7 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
+        hub_mirror.add_routes(app, self.mirror, self.hub_catalog)
         peers.add_routes(app, self.documents, self.transfer_server, self.task_files, self.relay_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
@@ -435,6 +441,7 @@ class Wiring:
             hub_choice=self.hub_choice,
         )
         self.sync_timer = SyncTimer(self.groups, self.heartbeats.refresh)
+        self._create_mirror(localhost_links)
         self.services = Services(
             groups=self.groups,
             peer_addresses=adapters.peer_addresses,
@@ -492,4 +499,30 @@ class Wiring:
         }
         self.transfer_server = TransferServer(
             replica, self.bandwidth, {} if self.settings.witness else sources, self.copy_keeper.pass_on
+        )
+
+    def _create_mirror(self, localhost_links: LocalhostLinks | None) -> None:
+        """Create the services that answer the clients of Hugging Face."""
+        known = KnownModels(self.replica, self.listings, self.hub_choice.default_hub)
+        self.hub_catalog = HubCatalog(self.hub_choice, self.adapters.lister, known, localhost_links)
+        downloads = MirrorDownloads(
+            replica=self.replica,
+            local_node=self.local_node,
+            node_status=self.node_status,
+            credentials=self.credentials,
+            hub_choice=self.hub_choice,
+            known=known,
+            listings=self.listings,
+            task_files=self.task_files,
+            localhost_links=localhost_links,
+            clock=self.adapters.clock,
+        )
+        self.mirror = Mirror(
+            replica=self.replica,
+            node_status=self.node_status,
+            task_files=self.task_files,
+            known=known,
+            downloads=downloads,
+            clock=self.adapters.clock,
+            refresh_reports=self.heartbeats.refresh,
         )

@@ -24,6 +24,7 @@ from ariacluster_node.api import (
     settings,
     tasks,
 )
+from ariacluster_node.api.hub_mirror import hub_error_response, is_for_mirror
 from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response, share_error_page
@@ -109,6 +110,8 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     try:
         return await handler(request)
     except AriaClusterError as error:
+        if is_for_mirror(request):
+            return hub_error_response(error)
         return share_error_page(request, error) if _is_share_link_in_browser(request) else error_response(error)
     except web.HTTPRequestEntityTooLarge:
         return error_response(PayloadTooLarge("request.too_large", most=MAX_BODY_BYTES))

@@ -38,7 +38,6 @@ from ariacluster_node.api.route_declarations import (
     integer,
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
-from ariacluster_node.cluster.peer_client import PeerResponse, error_of_peer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
 from ariacluster_node.tasks.file_pages import FileQuery
@@ -51,9 +50,6 @@ FILES: web.AppKey[TaskFiles] = web.AppKey("files", TaskFiles)
 SHARE_LINKS: web.AppKey[ShareLinks] = web.AppKey("share_links", ShareLinks)
 
 MAX_INDEX = 10_000_000
-
-MAX_PROBLEM_BYTES = 64 * 1024
-"""Bytes of another node's error response that are read."""
 
 _RANGE = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 
@@ -160,7 +156,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     async def send() -> web.StreamResponse:
         archive = await request.app[FILES].archive(task, indexes)
         headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
-        return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
+        return await stream_blocks(request, web.StreamResponse(headers=headers), archive.blocks)
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
@@ -274,20 +270,11 @@ async def _forward(
             node, request.method, path, headers, is_last=is_last
         ) as peer_response:
             if peer_response.status >= 400 and peer_response.status != 416:
-                raise await _read_error(peer_response)
+                raise await peer_response.read_error()
             headers = forwarded_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
-            return await _stream(
+            return await stream_blocks(
                 request, web.StreamResponse(status=peer_response.status, headers=headers), peer_response.blocks()
             )
-
-
-async def _read_error(peer_response: PeerResponse) -> AriaClusterError:
-    body = bytearray()
-    async for block in peer_response.blocks():
-        body += block
-        if len(body) > MAX_PROBLEM_BYTES:
-            break
-    return error_of_peer(peer_response.status, bytes(body))
 
 
 async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:
@@ -297,29 +284,42 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
         headers |= {"Last-Modified": modified, paths.MODIFIED: str(content.modified)}
     if request.headers.get("If-None-Match") == content.etag:
         return web.Response(status=304, headers=headers)
-    start, stop, status = 0, content.length, 200
-    if request.headers.get("If-Range", content.etag) in (content.etag, modified):
-        match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
-        if match and any(match.groups()):  # servers ignore ranges that they do not understand
-            start, stop = _parse_range(match[1], match[2], content.length)
-            if start >= stop:
-                headers = {"Content-Range": f"bytes */{content.length}", "Accept-Ranges": "bytes"}
-                return web.Response(status=416, headers=headers)
-            status = 206
-            headers["Content-Range"] = f"bytes {start}-{stop - 1}/{content.length}"
-    headers["Content-Length"] = str(stop - start)
-    async with aclosing(content.read(start, stop)) as blocks:
-        return await _stream(request, web.StreamResponse(status=status, headers=headers), blocks)
+    wanted = requested_range(request, content.length, (content.etag, modified))
+    response = file_response(wanted, content.length, headers)
+    if response.status == 416:
+        return response
+    span = wanted or range(content.length)
+    async with aclosing(content.read(span.start, span.stop)) as blocks:
+        return await stream_blocks(request, response, blocks)
 
 
-def _parse_range(first: str, last: str, length: int) -> tuple[int, int]:
-    """Return start and end (exclusive) of a range (RFC 9110, section 14.1.2); an empty one can't be satisfied."""
+def requested_range(request: web.Request, length: int, validators: Collection[str]) -> range | None:
+    """Return the offsets that the header `Range` asks for (RFC 9110, section 14.1.2); None for the whole file.
+
+    An empty result can't be satisfied. `validators`: the file's ETag and date.
+    """
+    if "If-Range" in request.headers and request.headers["If-Range"] not in validators:
+        return None
+    match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
+    if not (match and any(match.groups())):  # Servers ignore ranges that they do not understand.
+        return None
+    first, last = match.groups()
     if not first:
-        return max(0, length - int(last)), length
-    return int(first), min(length, int(last) + 1) if last else length
+        return range(max(0, length - int(last)), length)
+    return range(int(first), min(length, int(last) + 1) if last else length)
 
 
-async def _stream(
+def file_response(wanted: range | None, length: int, headers: dict[str, str]) -> web.StreamResponse:
+    """Return the status and headers for a result of `requested_range`."""
+    if wanted is None:
+        return web.StreamResponse(headers=headers | {"Content-Length": str(length)})
+    if not wanted:
+        return web.Response(status=416, headers={"Content-Range": f"bytes */{length}", "Accept-Ranges": "bytes"})
+    extent = {"Content-Range": f"bytes {wanted.start}-{wanted.stop - 1}/{length}", "Content-Length": str(len(wanted))}
+    return web.StreamResponse(status=206, headers=headers | extent)
+
+
+async def stream_blocks(
     request: web.Request, response: web.StreamResponse, blocks: AsyncIterator[bytes]
 ) -> web.StreamResponse:
     """Send the blocks as fast as the client reads them. If they end early, break the connection, so that the client notices."""

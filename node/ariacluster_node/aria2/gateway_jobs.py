@@ -138,11 +138,13 @@ def _is_http(link: str) -> bool:
 
 def add_calls(job: Aria2Job, prepared: GatewayJob) -> list[Call]:
     """Return `aria2.addUri` for a job without a document, and the calls that must follow it in the same request."""
+    # The file of a group goes to the front of the queue, or a waiting task would take the slot that is opened for it.
+    position = (0,) if job.group_id else ()
     if not _is_automatic(job):
-        return [Call("aria2.addUri", (prepared.uris, prepared.options))]
+        return [Call("aria2.addUri", (prepared.uris, prepared.options, *position))]
     return [
         # `addUri` repeats the URIs until there are `split` of them; `changeOption` doesn't.
-        Call("aria2.addUri", (prepared.uris, {**prepared.options, "split": "1", "reuse-uri": "false"})),
+        Call("aria2.addUri", (prepared.uris, {**prepared.options, "split": "1", "reuse-uri": "false"}, *position)),
         Call("aria2.changeOption", (job.gid, {"split": prepared.options.get("split", str(SPLIT))})),
     ]
 

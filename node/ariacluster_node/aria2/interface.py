@@ -143,6 +143,13 @@ class DetailFile(msgspec.Struct, frozen=True):
     number: int = 1
     available: int | None = None
     """Bytes that can be read, if the pieces are those of another file of its Metalink."""
+    changed_at: int = 0
+    """In a group: the `Entry.changed_at` for which it is downloaded."""
+
+
+def file_gid(group_id: str, number: int) -> str:
+    """Return the name under which `Downloader.detail` and `Downloader.read` know one running file of a group."""
+    return f"{group_id}/{number}"
 
 
 class Detail(msgspec.Struct, frozen=True, kw_only=True):

@@ -40,8 +40,8 @@ _BEGUN = {"begun": ""}
 
 
 def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -> bool:
-    """Return whether the task is completed, and its files are in the folder to stay."""
-    if task is None or task.state is not TaskState.COMPLETED:
+    """Return whether a user's task is completed, and its files are in the folder to stay."""
+    if task is None or task.state is not TaskState.COMPLETED or task.is_mirrored:
         return False
     stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED}
     if (own := stored.pop(folder, None)) is None:

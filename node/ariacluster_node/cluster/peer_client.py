@@ -160,6 +160,15 @@ class PeerResponse:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _no_answer(self._api_address, error) from None
 
+    async def read_error(self) -> AriaClusterError:
+        """Return the error that the body describes."""
+        body = bytearray()
+        async for block in self.blocks():
+            body += block
+            if len(body) > MAX_ERROR_BYTES:
+                break
+        return error_of_peer(self.status, bytes(body))
+
     def close(self) -> None:
         """Return the connection to its pool, or close it if the body was not read to its end."""
         self._response.release()

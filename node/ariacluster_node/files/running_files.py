@@ -6,10 +6,10 @@ from contextlib import aclosing, suppress
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Task, TaskState
-from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
+from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.open_files import LocalFile
-from ariacluster_node.storage.stored_files import READ_BYTES
+from ariacluster_node.storage.stored_files import READ_BYTES, StoredFiles
 
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""
@@ -27,6 +27,7 @@ class RunningFile:
         self._task = task
         self._entry = entry
         self._file = file
+        self._gid = task.id
 
     async def wait_for(self, offset: int) -> int:
         """Wait until the byte at `offset` is on the disk, without steering. Return the offset of the next gap."""
@@ -55,7 +56,7 @@ class RunningFile:
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         with suppress(Unavailable):  # the server's refusal means only that the reader has to wait
-            async with aclosing(self._downloader.read(self._task.id, self._entry.path, start, stop)) as blocks:
+            async with aclosing(self._downloader.read(self._gid, self._entry.path, start, stop)) as blocks:
                 async for block in blocks:
                     yield block
 
@@ -82,6 +83,50 @@ class RunningFile:
 
     def _stopped(self) -> Unavailable:
         return Unavailable("file_error.stopped", name=self._entry.name)
+
+
+class RunningGroupFile(RunningFile):
+    """A large file of a group. It may be published, or given up, while the attempt goes on."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        downloader: Downloader,
+        group: Task,
+        entry: DetailFile,
+        file: LocalFile,
+        stored_files: StoredFiles,
+    ) -> None:
+        super().__init__(replica, downloader, group, entry, file)
+        self._gid = file_gid(group.id, entry.number)
+        self._stored_files = stored_files
+        self._first_gap = 0
+
+    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        # A reader at the first gap only waits. If aria2 is between two requests, steering would fetch those bytes twice.
+        if start > self._first_gap:
+            async with aclosing(super()._steer(start, stop)) as blocks:
+                async for block in blocks:
+                    yield block
+
+    async def _next_gap(self, offset: int) -> int:
+        detail = await self._downloader.detail(self._gid)
+        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file.
+            raise self._stopped()
+        group, number = self._replica.state.tasks.get(self._task.id), self._entry.number
+        if group is None or group.attempt != self._task.attempt:
+            raise self._stopped()
+        if detail:
+            pieces = pieces_of(detail)
+            self._first_gap = next_gap(pieces, detail.piece_length, detail.files[0])
+            return next_gap(pieces, detail.piece_length, detail.files[0], offset)
+        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(group.id, number))
+        row = rows.get(number)
+        if row and row.path and row.changed_at == self._entry.changed_at:
+            return self._entry.length
+        if (row and row.error) or not self._replica.is_assigned_here(group):
+            raise self._stopped()
+        return offset
 
 
 async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
 from typing import NamedTuple
 
 import msgspec
@@ -11,13 +11,14 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
+from ariacluster.protocol import routes
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
-from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
+from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.files.copy_keeper import TASKS_PER_STEP, CopyKeeper
-from ariacluster_node.files.running_files import RunningFile, next_gap, pieces_of, read_blocks
+from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.commands import SetFolder
@@ -246,6 +247,8 @@ class TaskFiles:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
         # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
         etag = f'"{task.id}-{task.result.attempt if task.result else task.attempt}"'
+        if task.listing and (content := await self._open_running_group_file(task, index)):
+            return content
         if task.result or task.listing:
             await self._check_number(task, index)
             async with self._checking(task):
@@ -269,6 +272,35 @@ class TaskFiles:
         file = await self._stored_files.open_partial(task.id, entry.path)
         running = RunningFile(self._replica, self._downloader, task, entry, file)
         return FileContent(name, entry.length, 0, etag, file, running)
+
+    async def _open_running_group_file(self, group: Task, index: int) -> FileContent | None:
+        """Open a file that aria2 is downloading, unless this folder has an earlier version of it."""
+        if not self._replica.is_assigned_here(group) or await self._has_published(group, index):
+            return None
+        detail = await self._downloader.detail(file_gid(group.id, index))
+        if detail is None or not detail.files[0].length:
+            return None
+        [entry] = detail.files
+        file = await self._stored_files.open_partial(group.id, entry.path)
+        running = RunningGroupFile(self._replica, self._downloader, group, entry, file, self._stored_files)
+        etag = f'"{group.id}-{entry.changed_at}-{group.attempt}"'
+        return FileContent(entry.name.rsplit("/", 1)[-1], entry.length, 0, etag, file, running)
+
+    async def read(self, task: Task, index: int, node: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes from `start` to `stop` of a file on this node or another one. Errors as for `open`."""
+        if node == self._replica.node_id:
+            content = await self.open(task, index)
+            with closing(content.file):
+                async with aclosing(content.read(start, stop)) as blocks:
+                    async for block in blocks:
+                        yield block
+            return
+        path = routes.TASK_FILE.format(id=task.id, index=index)
+        async with self.request_file(node, "GET", path, {"Range": f"bytes={start}-{stop - 1}"}) as response:
+            if response.status != 206:
+                raise await response.read_error()
+            async for block in response.blocks():
+                yield block
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
@@ -350,10 +382,12 @@ class TaskFiles:
         """Raise `NotFound` unless this node has published a file with this number."""
         if task.listing is None:
             _check_number(task, index, task.result.file_count if task.result else 0, field)
-            return
-        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
-        if index not in rows or not rows[index].path:
+        elif not await self._has_published(task, index):
             raise NotFound("group.no_file", name=name_of(task), index=index, field=field)
+
+    async def _has_published(self, group: Task, index: int) -> bool:
+        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(group.id, index))
+        return index in rows and bool(rows[index].path)
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.result is None:

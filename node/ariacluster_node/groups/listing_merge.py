@@ -57,7 +57,7 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
         replace_asked_at=max(known.listing.replace_asked_at, own.listing.replace_asked_at),
         skipped=later.listing.skipped,
     )
-    return replace(patterns, listing=listing, revision=updated.revision)
+    return replace(patterns, listing=listing, revision=updated.revision, tree=updated.tree)
 
 
 def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing: StoredListing) -> Entry:

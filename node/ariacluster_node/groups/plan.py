@@ -178,6 +178,8 @@ class Plan:
     local_servers: tuple[str, ...] = ()
     """See `Job`."""
     listing_id: str = ""
+    repository_files: list[Entry] | None = None
+    """The entries for `GroupSpec.tree`; None if the group stays at its earlier commit."""
     selected: Tally = field(default_factory=Tally)
     """The files that the request itself asks for."""
     tree: Tree | None = None

@@ -246,6 +246,8 @@ class Groups:
         plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
         self._check_group(plan)
         await FolderPlanner(plan, listing, requested, self.origin_probe).run(self.downloaded)
+        if plan.group.revision == listing.revision:
+            plan.repository_files = listing.tree
 
     def _validate(self, request: GroupCreate) -> TaskSpec:
         """Return the group as it is requested, with decrypted secrets. It may have no name yet."""
@@ -304,7 +306,7 @@ class Groups:
             is_same_source = _source_of(other) == source and (not user or _user_of(other) in ("", user))
             return is_same_source and spec.out in (None, other.out) and spec.dir in ("", other.dir)
 
-        groups = (state.tasks[task_id] for task_id in state.groups)
+        groups = (state.tasks[task_id] for task_id in state.groups if not state.tasks[task_id].is_mirrored)
         return sorted((group for group in groups if matches(group.spec)), key=lambda group: group.seq)
 
     def _default_target(self) -> str:
@@ -402,6 +404,7 @@ class Groups:
     # -- committing ---------------------------------------------------------------------------------------------
 
     async def _commit_new(self, plan: Plan, *, paused: bool) -> None:
+        await self._store_tree(plan)
         plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
         await self.replica.change(Submit(plan.id, await self._stored(plan, plan.spec), paused=paused))
 
@@ -414,6 +417,7 @@ class Groups:
         must_run = bool(target or plan.twins or plan.known.sync_problem) or plan.changes_files or is_stuck
         if not target and (target := self._waiting_keeper(plan, must_run)):
             must_run = True
+        await self._store_tree(plan)
         if must_run:
             plan.group = replace(plan.group, listing=await plan.draft.store(self.listings))
         # A user may have edited the group while it was listed.
@@ -429,6 +433,10 @@ class Groups:
             await self.replica.change(Sync(plan.id, stored, spec_hash(current.spec), target, paused, twins))
         elif stored != current.spec:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
+
+    async def _store_tree(self, plan: Plan) -> None:
+        if (files := plan.repository_files) is not None:
+            plan.group = replace(plan.group, tree=await self.listings.store_page(files) if files else "")
 
     def _waiting_keeper(self, plan: Plan, must_run: bool) -> str | None:
         """Return the request's target, or else this node, if it keeps an earlier version and waits for the next one.

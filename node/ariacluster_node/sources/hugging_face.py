@@ -6,16 +6,16 @@ from pathlib import PurePosixPath
 from typing import Annotated, Literal, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from ariacluster.domain.checksums import GIT_BLOB, MAX_BLOB_BYTES
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
-from ariacluster.domain.listing import Entry
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.pages import Page
 from ariacluster_node.sources.paths import clean_path, problem_of
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.state.retry import details_of
@@ -55,27 +55,37 @@ async def list_hugging_face(walk: Walk) -> Listing:
     revision = await _find_revision(walk, folder)
     folder = folder._replace(revision=revision.sha)
     name = PurePosixPath(folder.id.rpartition("/")[2], folder.path)
+    tree: list[Entry] = []
     try:
         async for item in _files_in(walk, folder, "recursive=true"):
             if item.path != folder.path:
-                walk.add(_entry(folder, item))
+                walk.add(entry := _entry(folder, item))
+                if len(tree) <= PAGE_ENTRIES:
+                    tree.append(entry)
     except GatewayError as error:
         if error.status != 404 or not folder.path or walk.file_count:
             raise
     if folder.path and not walk.file_count:
         walk.add(await _find_file(walk, folder))
         name = name.with_suffix("")
-    if revision.gated:
+    # The mirror lists a gated repository in any case, because the cluster may have its files.
+    if revision.gated and not (walk.spec.group and walk.spec.group.is_mirrored):
         await _check_access(walk)
     # Names such as `onnx` or `data` alone would be the same for many repositories.
-    return await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
+    listing = await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
+    return listing if folder.path or len(tree) > PAGE_ENTRIES else replace(listing, tree=tree)
+
+
+def commit_in(description: bytes) -> str:
+    """Return the id of the commit in the hub's description of a revision. Raises `ListingFailed`."""
+    return _decode(description, _Revision).sha
 
 
 async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
     try:
         link = folder._replace(path="").api_link("revision")
         with await walk.pages.fetch(link, weight=JSON_WEIGHT) as page:
-            return _decode(page, _Revision)
+            return _decode(page.body, _Revision)
     except GatewayError as error:
         # The hub doesn't reveal whether a private repository exists, so a wrong name gets 401, too.
         if details_of(error.message).get("error") in ("failure.login", "failure.not_found"):
@@ -86,7 +96,7 @@ async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
 async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[_Item]:
     while True:
         with await walk.pages.fetch(f"{folder.api_link('tree')}?{query}", weight=JSON_WEIGHT) as page:
-            async for item in in_turns(_decode(page, list[_Item])):
+            async for item in in_turns(_decode(page.body, list[_Item])):
                 if item.type == "file":
                     yield item
         if not page.next_link:
@@ -134,8 +144,8 @@ def _entry(folder: HubFolder, item: _Item) -> Entry:
     return Entry(path=item.path.removeprefix(prefix), url=url, size=size, checksum=checksum, version=blob)
 
 
-def _decode(page: Page, shape: type[T]) -> T:
+def _decode(body: bytes, shape: type[T]) -> T:
     try:
-        return msgspec.json.decode(page.body, type=shape)
+        return msgspec.json.decode(body, type=shape)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise ListingFailed("listing.malformed") from None

@@ -4,6 +4,7 @@ from typing import Protocol
 
 import msgspec
 
+from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.namesakes import Namesakes
@@ -21,6 +22,8 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     """All files that were seen, also those that the patterns leave out."""
     revision: str = ""
     namesakes: Namesakes | None = None
+    tree: list[Entry] = []
+    """The entries for `GroupSpec.tree`."""
 
 
 class Lister(Protocol):
@@ -30,3 +33,6 @@ class Lister(Protocol):
 
         Raises `ListingFailed`; with `detect`, `NotAFolder` unless the first response clearly is a listing.
         """
+
+    async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
+        """Request the link of `spec` once like a page of a listing, and return the body. Raises `ListingFailed`."""

@@ -80,6 +80,14 @@ class SourceLister:
         except TimeoutError:
             raise ListingFailed("listing.slow", minutes=round(LISTING_TIMEOUT_S / 60)) from None
 
+    async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
+        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        try:
+            with closing(Pages(session, self._budget)) as pages, await pages.fetch(spec.urls[0], method=method) as page:
+                return page.body
+        except GatewayError as error:
+            raise ListingFailed("listing.failed", error=error.message) from None
+
 
 async def _recognize(walk: Walk) -> Source:
     """Return the source of a link that is meant as a folder. As a last resort, any page with links will do."""

@@ -284,6 +284,8 @@ class Sync(msgspec.Struct, frozen=True, tag="sync"):
     """The ids of groups with the same source and folder. They leave the list, and this one gets their keepers and files."""
     is_scheduled: bool = False
     """No user has asked for it now, so it is refused unless the group's schedule still applies."""
+    only_adds: bool = False
+    """The listing differs only by further files, so a running attempt goes on and fetches them, too."""
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):

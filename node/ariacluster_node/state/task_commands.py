@@ -22,6 +22,7 @@ from ariacluster.domain.task import (
     SYNCED_ON_SCHEDULE,
     CopyState,
     Document,
+    Result,
     Seeding,
     SyncCheck,
     Task,
@@ -236,7 +237,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     is_latest = task.outdated_attempt < command.attempt == task.attempt
     if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_commands.files_hash(task.spec)):
+    if command.files_hash not in (0, file_commands.files_hash(task.spec)) or _has_outgrown(task, command.result):
         refusal = Refusal("conflict", message("refused.edited", id=task.id))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
@@ -248,6 +249,11 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
         task, validator=command.validator or task.validator, reason=reason, uploaded=max(0, command.uploaded)
     )
     return file_commands.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
+
+
+def _has_outgrown(task: Task, result: Result) -> bool:
+    """Return whether the mirror has added files to the group since its attempt has ended with this result."""
+    return task.is_mirrored and task.listing is not None and result.file_count < task.listing.file_count
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
@@ -376,6 +382,9 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
         task = _without_sync_problem(task)
     elif task.state not in SYNCED_ON_SCHEDULE or (state.lock and state.needs_review(task)):
         return Refusal("conflict", "group.changed")
+    if command.only_adds and new.group and task.assigned_to and not _must_restart(state, task, new):
+        state.put(msgspec.structs.replace(task, spec=new, size=max(0, new.group.listing.total_bytes)))
+        return None
     is_paused = command.paused or task.state is TaskState.PAUSED
     pause_reason = task.reason if task.state is TaskState.PAUSED else ""
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)

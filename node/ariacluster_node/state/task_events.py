@@ -128,6 +128,9 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
     assert task is not None
     if _repeats_outage(kind, task):
         return None
+    # The mirror runs its download again for each file that a program asks for, and that program gets the outcome.
+    if task.is_mirrored and kind not in (Kind.TASK_SUBMITTED, Kind.TASK_REMOVED):
+        return None
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec
         return Note(

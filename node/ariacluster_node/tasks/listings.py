@@ -35,8 +35,11 @@ class Listings:
 
         Raises `Unavailable` if no node can send the page now, and `InvalidInput` if it is no page.
         """
-        entries = await finish_in_thread(_decompress, await self._documents.data_of(listing.pages[index]))
-        return dict(zip(numbers_of_page(index), entries, strict=False))
+        return dict(zip(numbers_of_page(index), await self.read_page(listing.pages[index]), strict=False))
+
+    async def read_page(self, digest: str) -> list[Entry]:
+        """Return the entries that `store_page` has stored. Errors as for `page`."""
+        return await finish_in_thread(_decompress, await self._documents.data_of(digest))
 
     async def pages(self, listing: StoredListing) -> AsyncIterator[dict[int, Entry]]:
         """Yield each `page`."""

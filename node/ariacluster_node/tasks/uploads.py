@@ -261,8 +261,8 @@ def _digests_of(task: Task | None) -> tuple[str, ...]:
     """Return the digests of the documents that the task needs."""
     if task is None:
         return ()
-    if task.listing:
-        return task.listing.pages
+    if group := task.spec.group:
+        return (*group.listing.pages, group.tree) if group.tree else group.listing.pages
     return (task.document.digest,) if task.document else ()
 
 

@@ -114,15 +114,21 @@ class GroupDownloads:
         downloads = {gid: download for gid, download in polled.items() if not gid.startswith(FILE_GID_PREFIX)}
         active = sum(download.status == "active" for download in downloads.values())
         for gid, run in self._runs.items():
-            running = sum(not work.done() for work in self._started.values())
-            if gid not in self._started and running + active < max(1, self._limits.slots):
+            # A program waits for the files of the mirror, so these need no slot.
+            if gid not in self._started and (run.origin.is_mirrored or self._has_free_slot(active)):
                 self._started[gid] = asyncio.create_task(run.run())
                 self._started[gid].add_done_callback(lambda _: self._notify())
+            run.wake()
             downloads[gid] = run.status() if gid in self._started else Download(gid=gid, status="waiting")
         self._aria2_users = active
         with suppress(Unavailable):  # They apply when aria2 is back.
             await self._share_limits()
         return downloads
+
+    def _has_free_slot(self, other_downloads: int) -> bool:
+        running = [gid for gid, work in self._started.items() if not work.done()]
+        in_slots = sum(not self._runs[gid].origin.is_mirrored for gid in running)
+        return in_slots + other_downloads < max(1, self._limits.slots)
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self._limits = limits
@@ -137,9 +143,10 @@ class GroupDownloads:
         share = max(1, limit // max(1, self._aria2_users + large_files + small_users)) if limit else 0
         for origin in origins:
             origin.node_limit = share
+        taken_slots = sum(not origin.is_mirrored for origin in origins)
         limits = replace(
             self._limits,
-            slots=max(1, max(0, self._limits.slots - len(origins)) + large_files),
+            slots=max(1, max(0, self._limits.slots - taken_slots) + large_files),
             download_limit=max(share, limit - share * small_users),
         )
         if self._limits.slots and limits != self._aria2_limits:
@@ -147,9 +154,15 @@ class GroupDownloads:
             await self._aria2.set_limits(limits)
 
     async def detail(self, gid: str) -> Detail | None:
-        return await (self._runs[gid].origin.detail() if gid in self._runs else self._aria2.detail(gid))
+        task_id, _, number = gid.partition("/")  # See `file_gid`.
+        if (run := self._runs.get(task_id)) is None:
+            return None if number else await self._aria2.detail(gid)
+        return await (run.origin.file_detail(int(number)) if number else run.origin.detail())
 
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        task_id, _, number = gid.partition("/")
+        if number and task_id in self._runs:  # aria2 knows the file by its path in its own folder.
+            gid, path = self._runs[task_id].origin.gid_of(int(number)), path.partition("/")[2]
         return self._aria2.read(gid, path, start, stop)
 
     def totals(self) -> Aria2Totals:

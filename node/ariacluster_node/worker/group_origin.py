@@ -42,6 +42,9 @@ from ariacluster_node.worker.attempt_results import download_failed, page_messag
 MAX_LARGE_FILES = 4
 """Files that aria2 downloads at a time. Each may have several connections."""
 
+MAX_MIRRORED_FILES = 64
+"""The same for a download of the mirror. A program waits for each of its files, and asks for eight at a time."""
+
 MAX_REQUESTS = 64
 """Requests for small files over all servers of a named list. Each may hold a file in memory."""
 
@@ -137,8 +140,9 @@ class GroupOrigin:
         self._job = job
         self._group = job.group
         self._throttle = Throttle(lambda: min(filter(None, (self.node_limit, self._limit_for_each())), default=0))
-        self._large_slots = asyncio.Semaphore(MAX_LARGE_FILES)
-        self._max_large_files = MAX_LARGE_FILES
+        self.is_mirrored = job.group.is_mirrored
+        self._max_large_files = MAX_MIRRORED_FILES if self.is_mirrored else MAX_LARGE_FILES
+        self._large_slots = asyncio.Semaphore(self._max_large_files)
         self._large_files_done = 0
         self._request_slots = asyncio.Semaphore(MAX_REQUESTS)
         self._connection_slots: dict[str, asyncio.Semaphore | None] = {}
@@ -160,19 +164,38 @@ class GroupOrigin:
         files, servers = [], list[tuple[str, int]]()
         nodes: dict[str, tuple[int, int]] = {}
         for gid, file in list(self.large_files.items()):
-            detail = await self._context.aria2.detail(gid)
-            if detail is None or not detail.files:
+            if (detail := await self._detail_of(gid, file)) is None:
                 continue
-            running = detail.files[0]
-            path = f"{_folder_of(file.number, file.entry)}/{running.path}"
-            name = f"{self._group.spec.out}/{file.entry.path}"
-            available = next_gap(pieces_of(detail), detail.piece_length, running)
-            files.append(replace(running, path=path, name=name, number=file.number, available=available))
+            [running] = detail.files
+            files.append(replace(running, available=next_gap(pieces_of(detail), detail.piece_length, running)))
             servers += detail.servers
             for node, (downloaded, speed) in detail.nodes.items():
                 before = nodes.get(node, (0, 0))
                 nodes[node] = before[0] + downloaded, before[1] + speed
         return Detail(files=tuple(files), servers=tuple(servers), nodes=nodes)
+
+    def gid_of(self, number: int) -> str:
+        """Return the GID of a file that aria2 is downloading; else empty."""
+        return next((gid for gid, file in self.large_files.items() if file.number == number), "")
+
+    async def file_detail(self, number: int) -> Detail | None:
+        """Return the details of one file; None unless aria2 is downloading it."""
+        gid = self.gid_of(number)
+        return await self._detail_of(gid, self.large_files[gid]) if gid else None
+
+    async def _detail_of(self, gid: str, file: _LargeFile) -> Detail | None:
+        """Return aria2's details, in which the file has the path, name and number that it has in the group."""
+        detail = await self._context.aria2.detail(gid)
+        if detail is None or not detail.files:
+            return None
+        running = replace(
+            detail.files[0],
+            path=f"{_folder_of(file.number, file.entry)}/{detail.files[0].path}",
+            name=f"{self._group.spec.out}/{file.entry.path}",
+            number=file.number,
+            changed_at=file.entry.changed_at,
+        )
+        return replace(detail, files=(running,))
 
     async def download(self, number: int, entry: Entry, has_room: asyncio.Event, *, has_failed: bool) -> Downloaded:
         """Download a file, and try again if that may help. No request starts unless memory `has_room`.

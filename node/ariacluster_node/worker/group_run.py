@@ -5,6 +5,7 @@ otherwise from its server.
 """
 
 import asyncio
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 import structlog
@@ -109,6 +110,10 @@ class GroupRun:
         self._part_has_room = asyncio.Event()
         self._part_has_room.set()
         self._wake_publisher = WakeEvent()
+        self._download_count = 0
+        """The files that are being fetched."""
+        self.wake = WakeEvent()
+        """Call it when the group may have got further files."""
         self._is_fetching = False
         self._outcome = Download(gid=group.id, status="active")
 
@@ -225,24 +230,54 @@ class GroupRun:
                         for number, entry in lacking.items():
                             self._give_up(number, entry, GatewayError(retry.IO_ERROR, TAKEN_AWAY))
                         continue
-                    await self._peers.take_lacking(index, lacking)
-                    overlaps = (await self._space.forecast(lacking)).overlaps
-                    # The user may have deleted files since the group's space was reserved.
-                    await self._space.reservation.grow_to(
-                        sum(entry.size or 0 for entry in lacking.values()) - sum(overlaps.values())
-                    )
-                    # A file that has failed before comes last, because its refusal may hold all that follow.
-                    for number in sorted(lacking, key=failed_before.__contains__):
-                        await self._open_files.acquire()
-                        self._shares[number] = _Share(lacking[number].size or 0, overlaps.get(number, 0))
-                        await self._space.take_overlap(self._shares[number].overlap)
-                        downloads.create_task(
-                            self._download(number, lacking[number], has_failed=number in failed_before)
-                        )
+                    await self._start_files(downloads, index, lacking, failed_before)
+                if may_fetch and self._group.is_mirrored:
+                    await self._follow_listing(downloads)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         self._is_fetching = False
         self._wake_publisher()
+
+    async def _start_files(
+        self, downloads: asyncio.TaskGroup, index: int, lacking: dict[int, Entry], failed_before: Collection[int] = ()
+    ) -> None:
+        """Take the `lacking` files of a page from other nodes if possible, and start the downloads of the others."""
+        await self._peers.take_lacking(index, lacking)
+        overlaps = (await self._space.forecast(lacking)).overlaps
+        # The user may have deleted files since the group's space was reserved.
+        await self._space.reservation.grow_to(
+            sum(entry.size or 0 for entry in lacking.values()) - sum(overlaps.values())
+        )
+        # A file that has failed before comes last, because its refusal may hold all that follow.
+        for number in sorted(lacking, key=failed_before.__contains__):
+            await self._open_files.acquire()
+            self._download_count += 1
+            self._shares[number] = _Share(lacking[number].size or 0, overlaps.get(number, 0))
+            await self._space.take_overlap(self._shares[number].overlap)
+            downloads.create_task(self._download(number, lacking[number], has_failed=number in failed_before))
+
+    async def _follow_listing(self, downloads: asyncio.TaskGroup) -> None:
+        """Start the files that the group gets until all downloads have ended. See `Sync.only_adds`."""
+        while True:
+            current = self._replica.state.tasks.get(self._group.id, self._group)
+            is_same_attempt = current.outdated_attempt < current.attempt == self._group.attempt
+            if is_same_attempt and current.listing and current.listing != self._listing:
+                await self._start_added_files(downloads, current.listing)
+            elif self._download_count:
+                await self.wake.wait(PART_S)
+            else:
+                return
+
+    async def _start_added_files(self, downloads: asyncio.TaskGroup, listing: StoredListing) -> None:
+        before, self._listing = self._listing, listing
+        for index, digest in enumerate(listing.pages):
+            if digest in before.pages:
+                continue
+            known = await self._page(before, index) if index < len(before.pages) else {}
+            entries = await self._page(listing, index)
+            added = {number: entry for number, entry in entries.items() if entry != known.get(number)}
+            await self._space.reservation.add(sum(entry.size or 0 for entry in added.values()))
+            await self._start_files(downloads, index, added)
 
     async def _page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
         try:
@@ -307,6 +342,10 @@ class GroupRun:
                 self._wake_publisher()
         finally:
             self._open_files.release()
+            self._download_count -= 1
+            if self._group.is_mirrored:  # A program waits for this file.
+                self._wake_publisher()
+                self.wake()
             if self._space.staging:
                 self._space.staging.release(self._shares[number].staged)
             if number not in self._part:

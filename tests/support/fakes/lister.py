@@ -33,3 +33,6 @@ class FakeLister:
         for entry in entries:
             table.add(entry)
         return Listing(source=source, name=name, entries=table, file_count=table.next_number, revision=revision)
+
+    async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
+        raise ListingFailed("There is no such page.")

@@ -1,0 +1,261 @@
+"""Answer the clients of Hugging Face as the hub does, so that `HF_ENDPOINT` can name this node.
+
+Only the requests that clients need for downloading work. Source: https://huggingface.co/docs/hub/api.
+"""
+
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing
+from hashlib import sha256
+from itertools import accumulate
+from typing import Any
+from urllib.parse import parse_qs
+
+from aiohttp import web
+
+from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotFound, Unauthorized
+from ariacluster.domain.hub_links import HubFolder, parse_address
+from ariacluster.domain.listing import Entry
+from ariacluster.messages import to_text
+from ariacluster.protocol import routes as paths
+from ariacluster.protocol.browser_headers import file_headers
+from ariacluster_node.api import client_limits
+from ariacluster_node.api.files import file_response, requested_range, stream_blocks
+from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
+from ariacluster_node.api.responses import json_response
+from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.services import read_services
+from ariacluster_node.models.hub_catalog import HubCatalog
+from ariacluster_node.models.known_models import Commit, oid_of
+from ariacluster_node.models.mirror import Mirror, Request, WrongContent
+from ariacluster_node.state.retry import details_of
+from ariacluster_node.system.concurrency import in_turns
+
+MAX_REMEMBERED, REMEMBER_MS = 1_000, 60_000
+"""Limits of `_Visits`. A client's next request for the same file follows within seconds."""
+
+_API = re.compile(
+    r"/api/(?P<repository>(?:models|datasets|spaces)/[^/]+(?:/[^/]+)??)"
+    r"(?:/(?P<refs>refs)|/(?P<view>revision|tree|paths-info)/(?P<rest>.+))?"
+)
+
+_DOWNLOAD_RANGE = re.compile(r"(?:bytes=\d+-)?")
+"""The header `Range` of a client that saves the file: it has none, or resumes."""
+
+_HUB_ERRORS = {
+    "failure.hub_gated": ("GatedRepo", "mirror.gated"),
+    "failure.hub_repository": ("RepoNotFound", "mirror.no_repository"),
+    # The hub gives a stranger no code for an unknown name, but over plain HTTP the client needs one.
+    "failure.login": ("RepoNotFound", "mirror.no_repository"),
+    "failure.not_found": ("RepoNotFound", "mirror.no_repository"),
+    "failure.hub_revision": ("RevisionNotFound", "mirror.no_revision"),
+    "failure.hub_path": ("EntryNotFound", "failure.hub_path"),
+}
+"""By the message for a refusal of the hub: its `X-Error-Code`, and the message for the mirror's client."""
+
+_POINTER_BYTES = len("version https://git-lfs.github.com/spec/v1\noid sha256:\nsize \n") + 64
+"""The size of a Git LFS pointer, without the digits of the file's size."""
+
+
+class _Visits:
+    """What each client has last got for the address of a file, if it is expected to ask again.
+
+    A client takes a file's digest from HEAD, and its bytes from one or more GETs. The branch may move in between.
+    """
+
+    def __init__(self) -> None:
+        self._visits: dict[tuple[str | None, str], tuple[int, Commit, bool]] = {}
+
+    def remember(self, request: web.Request, commit: Commit, *, is_spoiled: bool = False) -> None:
+        """`is_spoiled`: the client has got wrong bytes, and must not resume after them."""
+        self._visits[request.remote, request.path] = request.app[MIRROR].clock.now(), commit, is_spoiled
+        if len(self._visits) > MAX_REMEMBERED:
+            del self._visits[next(iter(self._visits))]
+
+    def recall(self, request: web.Request) -> tuple[Commit | None, bool]:
+        """Return the arguments of `remember`, once."""
+        at, commit, is_spoiled = self._visits.pop((request.remote, request.path), (0, None, False))
+        is_recent = request.app[MIRROR].clock.now() < at + REMEMBER_MS
+        return (commit, is_spoiled) if is_recent and request.method == "GET" else (None, False)
+
+
+MIRROR: web.AppKey[Mirror] = web.AppKey("mirror", Mirror)
+CATALOG: web.AppKey[HubCatalog] = web.AppKey("hub_catalog", HubCatalog)
+_VISITS: web.AppKey[_Visits] = web.AppKey("mirror_visits", _Visits)
+
+
+def add_routes(app: web.Application, mirror: Mirror, catalog: HubCatalog) -> None:
+    """Add the routes to `app`, backed by these services."""
+    app[MIRROR], app[CATALOG], app[_VISITS] = mirror, catalog, _Visits()
+    app.router.add_get(paths.HUB_MIRROR + "/api/{path:.+}", describe)
+    app.router.add_post(paths.HUB_MIRROR + "/api/{repository:.+}/paths-info/{revision}", describe)
+    app.router.add_get(paths.HUB_MIRROR + "/{repository:.+?}/resolve/{path:.+}", resolve)
+
+
+def is_for_mirror(request: web.Request) -> bool:
+    return request.path.startswith(f"{paths.HUB_MIRROR}/")
+
+
+def hub_error_response(error: AriaClusterError) -> web.Response:
+    """Return an error in the hub's form. Clients choose their exception by `X-Error-Code`, and print `X-Error-Message`."""
+    details = details_of(error.message)
+    if hub_error := _HUB_ERRORS.get(details.get("error", "")):
+        return _error(int(details.get("status", 404)), *hub_error)
+    if isinstance(error, Unauthorized):
+        return _error(401, "", "mirror.token_needed")
+    if isinstance(error, NotEnoughSpace):
+        return _error(507, "", error.message)
+    is_clients_fault = error.status in (400, 403, 404, 405, 413)
+    return _error(error.status if is_clients_fault else 503, "", error.message)
+
+
+def _error(status: int, code: str, reason: str) -> web.Response:
+    text = to_text(reason)
+    headers = {"X-Error-Message": re.sub(r"[^ -~]", "?", text)} | ({"X-Error-Code": code} if code else {})
+    return json_response({"error": text}, status=status, headers=headers)
+
+
+def _no_entry(commit: Commit) -> web.Response:
+    response = _error(404, "EntryNotFound", "failure.hub_path")
+    response.headers["X-Repo-Commit"] = commit.repository.revision  # Clients then remember that the file doesn't exist.
+    return response
+
+
+def _path_in_hub(request: web.Request) -> str:
+    return request.rel_url.raw_path.removeprefix(paths.HUB_MIRROR)
+
+
+def _parse(request: web.Request, path: str) -> HubFolder:
+    hub = request.app[CATALOG].hub
+    return parse_address(hub + path, hub)
+
+
+# -- descriptions ---------------------------------------------------------------------------------------------------
+
+
+@needs("downloads")
+async def describe(request: web.Request) -> web.Response:
+    """Describe a repository, its main branch, a folder in it, or some of its paths."""
+    if (found := _API.fullmatch(_path_in_hub(request))) is None:
+        raise NotFound("mirror.unsupported")
+    name = _parse(request, f"/{found['repository']}/tree/{found['rest'] or 'main'}")
+    await read_services(request)
+    commit = await request.app[CATALOG].commit_of(name)
+    if found["refs"]:
+        main = {"name": "main", "ref": "refs/heads/main", "targetCommit": commit.repository.revision}
+        return json_response({"branches": [main], "tags": [], "converts": []})
+    if found["view"] == "paths-info":
+        wanted = set(await _wanted_paths(request))
+        return json_response([item async for item in in_turns(_items(commit)) if item["path"] in wanted])
+    if found["view"] == "tree":
+        return await _tree(commit, name.path, is_recursive=request.query.get("recursive", "").lower() in ("true", "1"))
+    return json_response(await _info(commit))
+
+
+async def _wanted_paths(request: web.Request) -> list[str]:
+    body = await read_body(request, MAX_BODY_BYTES)
+    return parse_qs(body.decode(errors="replace")).get("paths", [])
+
+
+async def _info(commit: Commit) -> dict[str, Any]:
+    siblings = []
+    async for path, entry in in_turns(commit.files.items()):
+        sibling: dict[str, Any] = {"rfilename": path, "blobId": entry.version, "size": entry.size}
+        if lfs := _lfs(entry):
+            sibling["lfs"] = lfs | {"sha256": lfs["oid"]}
+        siblings.append(sibling)
+    # Older clients fail without these fields, which only the hub knows.
+    required = {"id": commit.repository.id, "private": False, "downloads": 0, "likes": 0, "tags": []}
+    return required | (commit.info or {}) | {"sha": commit.repository.revision, "siblings": siblings}
+
+
+async def _tree(commit: Commit, folder: str, *, is_recursive: bool) -> web.Response:
+    """Return all items in one page, because llama.cpp reads no further one."""
+    prefix, items = folder and f"{folder}/", []
+    async for item in in_turns(_items(commit)):
+        if item["path"].startswith(prefix) and (is_recursive or "/" not in item["path"].removeprefix(prefix)):
+            items.append(item)
+    return json_response(items) if items else _no_entry(commit)
+
+
+def _items(commit: Commit) -> Iterator[dict[str, Any]]:
+    """Yield the folders and files. They have no `xetHash`, with which a client would fetch them from the hub itself."""
+    folders: set[str] = set()
+    for path, entry in commit.files.items():
+        for folder in accumulate(path.split("/")[:-1], "{}/{}".format):
+            if folder not in folders:
+                folders.add(folder)
+                yield {"type": "directory", "path": folder, "oid": "", "size": 0}
+        item = {"type": "file", "path": path, "oid": entry.version, "size": entry.size}
+        yield item | {"lfs": lfs} if (lfs := _lfs(entry)) else item
+
+
+def _lfs(entry: Entry) -> dict[str, Any] | None:
+    if not (entry.checksum or "").startswith("sha-256="):
+        return None
+    return {"oid": oid_of(entry), "size": entry.size, "pointerSize": _POINTER_BYTES + len(str(entry.size))}
+
+
+# -- files ----------------------------------------------------------------------------------------------------------
+
+
+@needs("downloads")
+async def resolve(request: web.Request) -> web.StreamResponse:
+    """Send a file. HEAD only describes it."""
+    mirror, catalog, visits = request.app[MIRROR], request.app[CATALOG], request.app[_VISITS]
+    name = _parse(request, _path_in_hub(request))
+    await read_services(request)
+    commit, is_spoiled = visits.recall(request)
+    commit = commit or await catalog.commit_of(name, needs_file=True)
+    if (file := commit.files.get(name.path)) is None:
+        return _no_entry(commit)
+    if places := await mirror.known.places_of(commit.repository, file):
+        file = (
+            file if file.checksum else places[0].entry
+        )  # A gated repository shows its digests only to those who may read it.
+    else:
+        await catalog.check_access(commit, file)
+
+    size, headers = file.size or 0, _file_headers(commit, file)
+    wanted = None if is_spoiled else requested_range(request, size, [headers["ETag"]])
+    response = file_response(wanted, size, headers)
+    if request.method == "HEAD" or response.status == 416 or not size:
+        visits.remember(request, commit)
+        return response
+    reading = Request(
+        commit=commit,
+        file=file,
+        span=wanted or range(size),
+        ref=catalog.ref_of(commit),
+        is_download=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),
+        may_download=not _is_from_browser(request),
+    )
+
+    async def remembering(blocks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+        try:
+            async for block in blocks:
+                yield block
+        except AriaClusterError as error:
+            visits.remember(request, commit, is_spoiled=isinstance(error, WrongContent))
+            raise
+
+    with client_limits.forwarding(request):
+        async with mirror.open(reading) as blocks, aclosing(remembering(blocks)) as body:
+            return await stream_blocks(request, response, body)
+
+
+def _file_headers(commit: Commit, file: Entry) -> dict[str, str]:
+    # Clients name a file in their cache after its ETag, so even one without a known digest needs its own.
+    etag = f'"{oid_of(file) or sha256(file.url.encode()).hexdigest()}"'
+    return file_headers(file.path.rpartition("/")[2], inline=False) | {
+        "Accept-Ranges": "bytes",
+        "ETag": etag,
+        "X-Linked-Etag": etag,
+        "X-Linked-Size": str(file.size),
+        "X-Repo-Commit": commit.repository.revision,
+    }
+
+
+def _is_from_browser(request: web.Request) -> bool:
+    """Return whether a website may have caused the request. Over plain HTTP, only `User-Agent` shows that."""
+    return "Sec-Fetch-Site" in request.headers or request.headers.get("User-Agent", "").startswith("Mozilla/")

@@ -1,0 +1,153 @@
+"""Find the commit and the files that a name stands for: at the hub, or in the cluster if the hub doesn't tell."""
+
+import asyncio
+import contextvars
+from collections.abc import Callable, Coroutine
+from contextlib import closing, suppress
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.errors import ListingFailed, Overloaded
+from ariacluster.domain.hub_links import SOURCE, HubFolder
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.models.known_models import Commit, KnownModels, by_path
+from ariacluster_node.sources.hugging_face import commit_in
+from ariacluster_node.sources.interface import Lister
+from ariacluster_node.state.retry import details_of
+from ariacluster_node.tasks.localhost_links import LocalhostLinks
+
+MAX_FILES = 100_000
+"""The files of one commit, and of all commits that stay in memory. Each takes 600 bytes. Few repositories have more."""
+
+MAX_LOOKUPS = 64
+"""Names that the node looks up at the hub at a time."""
+
+HUB_WAIT_S, ABSENT_HUB_WAIT_S = 3.0, 0.25
+"""The time for the hub's answer if the cluster has one of its own. A program asks for many files in a row, so the second
+one applies once the hub has failed to answer."""
+
+_OPTIONS = {"connect-timeout": "8", "timeout": "8"}
+"""Clients wait 10 s, and should get the reason before that."""
+
+
+class HubCatalog:
+    """`localhost_links`: None if links to this machine need no permission. The methods raise `ListingFailed`."""
+
+    def __init__(
+        self, hub_choice: HubChoice, lister: Lister, known: KnownModels, localhost_links: LocalhostLinks | None
+    ) -> None:
+        self._hub_choice = hub_choice
+        self._lister = lister
+        self._known = known
+        self._localhost_links = localhost_links
+        self._commits: dict[HubFolder, Commit] = {}
+        """By their `repository`; the oldest comes first."""
+        self._refs: dict[HubFolder, str] = {}
+        """See `ref_of`."""
+        self._lookups: dict[tuple[str, HubFolder], asyncio.Task[Commit]] = {}
+        self._is_hub_absent = False
+
+    @property
+    def hub(self) -> str:
+        """The address of the hub."""
+        return self._hub_choice.address()
+
+    async def run(self) -> None:
+        """End the lookups when cancelled. They outlive their requests, because a client that gives up soon asks again."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for lookup in self._lookups.values():
+                lookup.cancel()
+
+    async def commit_of(self, name: HubFolder, *, needs_file: bool = False) -> Commit:
+        """Return the commit that the revision of `name` stands for now, or else the last one that the cluster has.
+
+        `needs_file`: the caller only wants the file at the path of `name`, so the commit needn't be whole.
+        """
+        repository = name._replace(path="")
+        if commit := self._commits.get(repository):
+            return commit
+        lookup = self._shared("revision", repository, self._resolve)
+        await asyncio.wait([lookup], timeout=ABSENT_HUB_WAIT_S if self._is_hub_absent else HUB_WAIT_S)
+        self._is_hub_absent |= not lookup.done()
+        if not lookup.done() or lookup.exception():
+            async for commit in self._known.commits_of(name):
+                if await self._can_answer(commit, name.path) if needs_file else commit.is_whole:
+                    return commit
+        return await asyncio.shield(lookup)
+
+    async def _can_answer(self, commit: Commit, path: str) -> bool:
+        """Return whether a group has the file, or the commit is known to have none at this path."""
+        if path in commit.files:
+            return bool(await self._known.places_of(commit.repository, commit.files[path]))
+        return commit.is_whole
+
+    async def check_access(self, commit: Commit, file: Entry) -> None:
+        """Raise the hub's refusal if the repository is gated. Anybody may list such a one."""
+        if commit.info and commit.info.get("gated"):
+            try:
+                await self._request(file.url, "HEAD")
+            except ListingFailed as error:
+                if details_of(error.message).get("error") == "failure.hub_gated":
+                    raise
+
+    def ref_of(self, commit: Commit) -> str:
+        """Return the branch or tag that has last led to this commit; empty if none has. Clients ask for the files by commit."""
+        return self._refs.get(commit.repository, "")
+
+    async def _local_servers(self, spec: TaskSpec) -> tuple[str, ...]:
+        """Return the hub if it runs on this machine. An owner has chosen it, so the node may ask it."""
+        return await self._localhost_links.own_servers(spec) if self._localhost_links else ()
+
+    def _shared(
+        self, step: str, repository: HubFolder, look_up: Callable[[HubFolder], Coroutine[Any, Any, Commit]]
+    ) -> asyncio.Task[Commit]:
+        """Return the lookup that is under way, or start one."""
+        key = step, repository
+
+        def forget(lookup: asyncio.Task[Commit]) -> None:
+            del self._lookups[key]
+            with suppress(asyncio.CancelledError):
+                lookup.exception()  # All its requests may have ended, and asyncio would log the error.
+
+        if key not in self._lookups:
+            if len(self._lookups) >= MAX_LOOKUPS:
+                raise Overloaded("request.many_requests")
+            self._lookups[key] = asyncio.create_task(look_up(repository), context=contextvars.Context())
+            self._lookups[key].add_done_callback(forget)
+        return self._lookups[key]
+
+    async def _resolve(self, repository: HubFolder) -> Commit:
+        body = await self._request(repository.api_link("revision"))
+        self._is_hub_absent = False
+        pinned = repository._replace(revision=commit_in(body))
+        commit = self._commits.get(pinned) or await asyncio.shield(self._shared("tree", pinned, self._list))
+        self._commits.pop(pinned, None)
+        self._commits[pinned] = commit = commit._replace(info=msgspec.json.decode(body))
+        while sum(len(kept.files) for kept in self._commits.values()) > MAX_FILES:
+            self._refs.pop(self._commits.pop(next(iter(self._commits))).repository, None)
+        if not pinned.revision.startswith(repository.revision):
+            self._refs[pinned] = repository.revision
+        return commit
+
+    async def _list(self, pinned: HubFolder) -> Commit:
+        spec = self._spec(pinned.link("tree"), GroupSpec(source=SOURCE, is_mirrored=True))
+        listing = await self._lister.list_files(spec, local_servers=await self._local_servers(spec))
+        with closing(listing.entries):
+            if listing.file_count > MAX_FILES:
+                raise ListingFailed("mirror.too_many_files", most=MAX_FILES)
+            files = await by_path((entry for _, entry in listing.entries), pinned.hub)
+        if listing.revision != pinned.revision or any(entry.size is None for entry in files.values()):
+            raise ListingFailed("listing.malformed")
+        return Commit(pinned, files)
+
+    async def _request(self, url: str, method: str = "GET") -> bytes:
+        spec = self._spec(url)
+        return await self._lister.read_page(spec, method, local_servers=await self._local_servers(spec))
+
+    def _spec(self, url: str, group: GroupSpec | None = None) -> TaskSpec:
+        return TaskSpec(urls=(url,), headers=self._hub_choice.mirror_headers(), options=_OPTIONS, group=group)

@@ -1,0 +1,244 @@
+"""Read a file of the hub from the cluster, and have it downloaded first if no node has it.
+
+Clients check only the size of a file, and give up after 10 s without a byte. So the last bytes that have arrived are held
+back. They go out once the file's checksum has passed, and one by one while nothing else arrives.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ariacluster.domain.checksums import start_hash
+from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NotEnoughSpace, Unavailable
+from ariacluster.domain.listing import Entry
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.messages import message
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.models.known_models import Commit, KnownModels, Place
+from ariacluster_node.models.mirror_downloads import MirrorDownloads
+from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import race
+
+FIRST_WAIT_S = 7.0
+"""The longest wait before the headers, so that the client still hears why a download doesn't start."""
+
+OBSTACLE_WAIT_S = 60.0
+"""After the first bytes, a download may be held up for this long, because the client would lose them."""
+
+HELD_BYTES, KEEP_ALIVE_S = 4096, 3.0
+"""These keep a client waiting for three hours."""
+
+MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
+"""The time between two searches for a file grows from the first value to the second."""
+
+PROBE_TIMEOUT_S = 3.0
+"""The time until the next node is asked. One that has lost its power doesn't refuse a request."""
+
+CANCELED_FOR_MS = 30_000
+"""Clients resume by themselves within this time, and must not restart a download that the user has just canceled."""
+
+
+class WrongContent(Unavailable):
+    """The bytes that were sent while the file arrived don't have its checksum."""
+
+
+class Request(NamedTuple):
+    """The bytes that a client wants."""
+
+    commit: Commit
+    file: Entry
+    span: range
+    ref: str
+    """The branch or tag that has led to the commit; empty if unknown."""
+    is_download: bool
+    """The client saves the file, so its end must wait for the checksum. Other clients only look at a part."""
+    may_download: bool
+    """If false, the client gets the file only if the cluster has it or is getting it anyway."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Mirror:
+    """`refresh_reports` gets the reports of the other nodes if this node's are outdated."""
+
+    replica: Replica
+    node_status: NodeStatuses
+    task_files: TaskFiles
+    known: KnownModels
+    downloads: MirrorDownloads
+    clock: Clock
+    refresh_reports: Callable[[], Awaitable[None]]
+
+    @asynccontextmanager
+    async def open(self, request: Request) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Give the block the bytes once the first have arrived, or after `FIRST_WAIT_S` if they are on their way.
+
+        Entering and iterating raise `NotEnoughSpace` and `Unavailable`.
+        """
+        await self.downloads.record_ref(request.commit, request.ref)
+        reading = _Reading(self, request)
+        work = asyncio.create_task(reading.run())
+        try:
+            first = await reading.next_block(FIRST_WAIT_S)
+            if first is None and reading.obstacle:
+                raise Unavailable(reading.obstacle)
+            async with aclosing(_holding_back(reading, first)) as blocks:
+                yield blocks
+        finally:
+            work.cancel()
+            await asyncio.wait([work])
+
+
+async def _holding_back(reading: "_Reading", block: bytes | None) -> AsyncGenerator[bytes, None]:
+    held = b""
+    while block != b"":
+        if block is None and len(held) > 1:
+            yield held[:1]
+            held = held[1:]
+        elif block is not None:
+            pending = held + block
+            held = pending[-HELD_BYTES:]
+            yield pending[:-HELD_BYTES]
+        block = await reading.next_block(KEEP_ALIVE_S)
+    yield held
+
+
+class _Reading:
+    """One request. It goes on from any node that has the file or is downloading it, wherever the last one has stopped."""
+
+    def __init__(self, mirror: Mirror, request: Request) -> None:
+        self.obstacle = ""
+        """Why the file is not being downloaded, as a message; empty if it is."""
+        self._mirror = mirror
+        self._request = request
+        self._offset = request.span.start
+        self._blocks: asyncio.Queue[bytes | Exception] = asyncio.Queue(maxsize=2)
+        self._is_intact = False
+        """A node has shown that it has the whole file."""
+        self._has_waited = False
+        """The mirror's download was unfinished during this request, so an error of the file is a new one."""
+        self._hash = None
+        if request.file.checksum and len(request.span) == request.file.size:
+            self._hash, self._digest = start_hash(request.file.checksum, len(request.span))
+
+    async def next_block(self, timeout_s: float) -> bytes | None:
+        """Return the next bytes, which are empty at the end; None if there are none yet."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                block = await self._blocks.get()
+            if isinstance(block, Exception):
+                raise block
+            return block
+        return None
+
+    async def run(self) -> None:
+        """Pass the bytes and any error to `next_block`."""
+        try:
+            await self._read_all()
+            if self._hash and self._hash.hexdigest() != self._digest:
+                raise WrongContent("mirror.wrong_content")
+            await self._blocks.put(b"")
+        except Exception as error:
+            await self._blocks.put(error)
+
+    @property
+    def _is_done(self) -> bool:
+        is_checked = self._is_intact or self._hash is not None or not self._request.is_download
+        return self._offset == self._request.span.stop and is_checked
+
+    async def _read_all(self) -> None:
+        mirror, loop = self._mirror, asyncio.get_running_loop()
+        pause_s, unhindered_at = MIN_POLL_S, loop.time()
+        while True:
+            places = await mirror.known.places_of(self._request.commit.repository, self._request.file)
+            before, errors = self._offset, {}
+            for place in places:
+                errors[place.group.id] = await self._read_from(place)
+                if self._is_done:
+                    return
+            if self._offset == before:
+                self.obstacle = await self._ensure_download(places, errors)
+            if not self.obstacle:
+                unhindered_at = loop.time()
+            elif loop.time() > unhindered_at + OBSTACLE_WAIT_S:
+                raise Unavailable(self.obstacle)
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.3 * pause_s, MAX_POLL_S)
+
+    async def _read_from(self, place: Place) -> str:
+        """Read as much as the nodes of a group have. Return the error with which the file has last failed, if any."""
+        task_files, error = self._mirror.task_files, ""
+        try:
+            nodes = task_files.nodes_to_ask(place.group, forwarded=False)
+        except AriaClusterError:
+            return ""
+        for node in nodes:
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
+                    rows = await task_files.rows(place.group, range(place.number, place.number + 1), node)
+                row = rows.get(place.number)
+                if row and row.file.is_for(place.entry) and not row.fault:
+                    if self._offset == self._request.span.start:
+                        self._hash = None  # The node has checked all these bytes, and hashing would slow them down.
+                    self._is_intact = True
+                elif node != place.group.assigned_to or (row and row.file.path):
+                    error = error or (row.file.error if row else "")
+                    continue
+                elif row:
+                    error = row.file.error
+                if self._offset < self._request.span.stop:
+                    await race(self._copy(place, node), self._until_unreachable(node))
+            if self._is_done:
+                break
+        return error
+
+    async def _copy(self, place: Place, node: str) -> None:
+        source = self._mirror.task_files.read(place.group, place.number, node, self._offset, self._request.span.stop)
+        async with aclosing(source) as blocks:
+            async for block in blocks:
+                await self._blocks.put(block)
+                self._offset += len(block)
+                self.obstacle = ""
+                if self._hash:
+                    self._hash.update(block)
+
+    async def _until_unreachable(self, node: str) -> None:
+        while self._mirror.node_status.is_reachable(node):  # noqa: ASYNC110
+            await asyncio.sleep(1)
+
+    async def _ensure_download(self, places: list[Place], errors: dict[str, str]) -> str:
+        """Ask for the file unless a download of the mirror is getting it. Return the `obstacle`."""
+        mirror = self._mirror
+        await mirror.refresh_reports()
+        for group in (place.group for place in places if mirror.downloads.is_within_reach(place.group)):
+            if group.state not in FINAL:
+                self._has_waited = True
+                return errors[group.id] or self._wait_reason(group)
+            if group.state is TaskState.FAILED and self._has_waited and errors[group.id]:
+                raise Unavailable(errors[group.id])
+            if group.state is TaskState.CANCELED and mirror.clock.now() < group.updated_at + CANCELED_FOR_MS:
+                raise Unavailable("mirror.canceled", id=group.id)
+        if not self._request.may_download:
+            raise Forbidden("mirror.browser")
+        try:
+            await mirror.downloads.add(self._request.commit, self._request.file, self._request.ref)
+        except NotEnoughSpace:
+            raise
+        except Conflict:
+            return ""
+        except AriaClusterError as error:  # The cluster may be electing a leader.
+            return error.message
+        return ""
+
+    def _wait_reason(self, group: Task) -> str:
+        if group.state is TaskState.PAUSED:
+            return message("mirror.paused", id=group.id)
+        if group.state is TaskState.PENDING:
+            state = self._mirror.replica.state
+            nodes = decisions.candidates(state, self._mirror.node_status.views())
+            return placement.explain(state, group, nodes, self._mirror.clock.now())
+        return ""

@@ -1,0 +1,232 @@
+"""Add the files that programs ask for to the mirror's download of their commit.
+
+Such a download is a group that is pinned to its only keeper. If that node is away or full, the commit gets a further group
+on another one, so a program never waits for a machine to come back.
+"""
+
+import asyncio
+import contextvars
+from collections.abc import Collection, Coroutine, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from itertools import count
+from secrets import token_hex
+from typing import Any
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotReady, Unavailable
+from ariacluster.domain.hub_links import SOURCE, HubFolder
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
+from ariacluster.domain.task import FINAL, GroupSpec, Priority, Task, TaskSpec, spec_hash
+from ariacluster.domain.task_validation import validate_task
+from ariacluster.messages import message
+from ariacluster.units import format_size
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.groups.hub_choice import HubChoice
+from ariacluster_node.groups.plan import Draft
+from ariacluster_node.models.known_models import Commit, KnownModels
+from ariacluster_node.scheduler import decisions
+from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.state.commands import Edit, Submit, Sync
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.delivery_rules import targets
+from ariacluster_node.state.keepers import refuse_taken_folder
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import in_turns
+from ariacluster_node.tasks.listings import Listings
+from ariacluster_node.tasks.localhost_links import LocalhostLinks
+
+FOLDER = "hf-mirror"
+"""The mirror's downloads are below this folder of the download folder."""
+
+GATHER_S = 0.02
+"""Requests within this time become one change. The threads of a client ask almost at once."""
+
+MAX_REFS = 8
+"""A task must stay small."""
+
+_OPTIONS = {"split": "1"}
+"""With one connection for each file, its bytes arrive in the order in which the program reads them, and none comes twice."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class MirrorDownloads:
+    """`localhost_links`: None if links to this machine need no permission."""
+
+    replica: Replica
+    local_node: LocalNode
+    node_status: NodeStatuses
+    credentials: CredentialStore
+    hub_choice: HubChoice
+    known: KnownModels
+    listings: Listings
+    task_files: TaskFiles
+    localhost_links: LocalhostLinks | None
+    clock: Clock
+    _waiting: dict[HubFolder, dict[str, Entry]] = field(default_factory=dict)
+    """The files for the next change, by commit and link."""
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def add(self, commit: Commit, file: Entry, ref: str) -> None:
+        """Ask for a file. `ref`: the branch or tag that has led to the commit, if any.
+
+        The file may become part of another request's change, which may fail, so the caller must check the outcome.
+        Raises `NotEnoughSpace`, `Unavailable`, and `Conflict` if another node was faster.
+        """
+        self._waiting.setdefault(commit.repository, {})[file.url] = file
+        await asyncio.sleep(GATHER_S)
+        async with self._turn:
+            if file.url not in self._waiting.get(commit.repository, {}):
+                return
+            files = self._waiting.pop(commit.repository)
+            try:
+                await _as_node(self._change(commit, files, ref))
+            except NotEnoughSpace:
+                await _as_node(self._change(commit, {file.url: file}, ref))
+
+    async def record_ref(self, commit: Commit, ref: str) -> None:
+        """Note in the commit's download that a branch or tag leads to it, for a time without the internet. May do nothing."""
+        for known in self._groups_of(commit):
+            if ref and (group := known.spec.group) and ref not in group.refs and self.replica.has_leader:
+                spec = replace(known.spec, group=replace(group, refs=(ref, *group.refs)[:MAX_REFS]))
+                with suppress(AriaClusterError):
+                    await _as_node(self.replica.change(Edit(known.id, spec, spec_hash(known.spec))))
+
+    def _groups_of(self, commit: Commit) -> list[Task]:
+        found = self.known.groups_of(commit.repository)
+        return [group for group, link in found if group.is_mirrored and link == commit.repository]
+
+    def is_within_reach(self, group: Task) -> bool:
+        """Return whether this is a download of the mirror whose node can be asked now."""
+        node = group.spec.node or ""
+        return group.is_mirrored and self.node_status.is_reachable(node) and not self.replica.is_cut_off_from(node)
+
+    async def _change(self, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
+        await self.replica.sync_for_write(fall_back=True)
+        spec = self._new_spec(commit)
+        groups = {group.spec.node: group for group in self._groups_of(commit) if self.is_within_reach(group)}
+        # A node that was faster may have added the files, and then their space is already taken.
+        for group in groups.values():
+            if group.state not in FINAL and group.listing:
+                async for page in self.listings.pages(group.listing):
+                    listed = {entry.url for entry in page.values() if not entry.is_dropped}
+                    files = {url: entry for url, entry in files.items() if url not in listed}
+        if files:
+            size = sum(entry.size or 0 for entry in files.values())
+            node = await self._choose_node(spec, groups.keys(), size)
+            if node in groups:
+                await self._extend(groups[node], files)
+            else:
+                await self._submit(replace(spec, node=node, deliver_to=node), commit, files, ref)
+
+    def _new_spec(self, commit: Commit) -> TaskSpec:
+        repository = commit.repository
+        owner, _, name = repository.id.rpartition("/")
+        return validate_task(
+            urls=[repository.link("tree")],
+            dir="/".join(filter(None, (FOLDER, repository.kind, owner))),
+            out=f"{name}@{repository.revision[:8]}",
+            headers=self.hub_choice.mirror_headers(),
+            options=_OPTIONS,
+            priority=Priority.URGENT.name.lower(),
+        )
+
+    async def _choose_node(self, spec: TaskSpec, keepers: Collection[str | None], size: int) -> str:
+        """Return the node for `size` more bytes: one of the commit's `keepers`, else the default target, else the emptiest."""
+        state, me = self.replica.state, self.replica.node_id
+        nodes = decisions.candidates(state, self.node_status.views())
+        if any(node.id in keepers and not node.view.online for node in nodes):
+            raise NotReady("cluster.not_current")  # A new leader has no reports yet.
+        is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
+        if is_hub_here or self.replica.standalone:
+            nodes = [node for node in nodes if node.id == me or node.id in keepers]
+        usable = [node for node in nodes if not node.unavailable_reason]
+        if not usable:
+            raise Unavailable("waiting.unavailable", reasons=[node.unavailable_reason for node in nodes])
+        default_targets = {member.id for member in targets(state.settings.deliver_to, state.members.values())}
+
+        def rank(node: Candidate) -> tuple[int, ...]:
+            return node.free >= size, node.id in keepers, node.id in default_targets, node.id == me, node.free
+
+        best = max(usable, key=rank)
+        if best.free < size:
+            free = format_size(max(0, best.free))
+            raise NotEnoughSpace(
+                message("mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
+            )
+        return best.id
+
+    async def _submit(self, spec: TaskSpec, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
+        task_id = self._next_id(spec)
+        if refuse_taken_folder(self.replica.state, spec):
+            spec = replace(spec, out=f"{spec.out}-{task_id[:8]}")
+        with closing(Draft(StoredListing(), self.clock.now())) as draft:
+            for file in files.values():
+                draft.append_new(file)
+            listing = await draft.store(self.listings)
+        fits_page = commit.is_whole and len(commit.files) <= PAGE_ENTRIES
+        group = GroupSpec(
+            source=SOURCE,
+            revision=commit.repository.revision,
+            listing=listing,
+            tree=await self.listings.store_page(list(commit.files.values())) if fits_page else "",
+            is_mirrored=True,
+            refs=(ref,) if ref else (),
+        )
+        submit = Submit(task_id, self.credentials.encrypt(replace(spec, group=group)))
+        if self.localhost_links:
+            [submit] = await self.localhost_links.permit([submit])
+        await self.replica.change(submit)
+
+    def _next_id(self, spec: TaskSpec) -> str:
+        """Return the id that every node would choose now. So if several add the same commit, only the first succeeds."""
+        state = self.replica.state
+        if self.replica.standalone:  # The cluster may use that id meanwhile.
+            return token_hex(8)
+        seeds = (f"{self.local_node.cluster_id} {spec.urls[0]} {number}" for number in count())
+        ids = (blake2b(seed.encode(), digest_size=8).hexdigest() for seed in seeds)
+        return next(task_id for task_id in ids if task_id not in state.tasks and task_id not in state.removed_ids)
+
+    async def _extend(self, known: Task, files: Mapping[str, Entry]) -> None:
+        group, new_files = known.spec.group, dict(files)
+        assert group is not None
+        with closing(Draft(group.listing, self.clock.now())) as draft:
+            for index in range(len(group.listing.pages)):
+                lacking, faulty = await self._lacking(known, index)
+                async for number, old in in_turns((await self.listings.page(group.listing, index)).items()):
+                    entry = old
+                    if new_files.pop(old.url, None):
+                        # The user may have edited the file. It stays, and only a new version gets a place beside it.
+                        changed_at = draft.listed_at if number in faulty else old.changed_at
+                        entry = replace(old, is_dropped=False, changed_at=changed_at)
+                    elif number in lacking:
+                        entry = replace(old, is_dropped=True)
+                    draft.append(entry, is_changed=entry != old)
+            for file in new_files.values():
+                draft.append_new(file)
+            listing = await draft.store(self.listings)
+        spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.mirror_headers())
+        spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
+        await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=known.state not in FINAL))
+
+    async def _lacking(self, group: Task, index: int) -> tuple[set[int], set[int]]:
+        """Return the numbers of the files that a page of an ended group lacks, and of those among them that it once had.
+
+        They have failed, or the user has canceled or deleted them, so they come again only when a program asks for them.
+        """
+        if group.state not in FINAL:
+            return set(), set()
+        rows = await self.task_files.rows(group, numbers_of_page(index), group.spec.node or "")
+        published = {number for number, row in rows.items() if row.file.path}
+        faulty = {number for number in published if rows[number].fault}
+        return set(numbers_of_page(index)) - published | faulty, faulty
+
+
+async def _as_node(change: Coroutine[Any, Any, None]) -> None:
+    """Make a change in the node's own name. A client only names files, and has no say in where they come from."""
+    await asyncio.create_task(change, context=contextvars.Context())
