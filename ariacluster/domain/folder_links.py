@@ -4,7 +4,7 @@ import re
 from urllib.parse import quote
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.hub_links import SOURCE, is_hub_link, to_address
+from ariacluster.domain.hub_links import SOURCE, is_hub_folder, is_hub_link, to_address
 from ariacluster.domain.url_parser import has_token, split
 
 _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | re.DOTALL)
@@ -37,9 +37,9 @@ def _s3_address(link: str) -> str:
     return f"https://{server}/{quote(prefix, errors='replace')}".rstrip("/") + "/"
 
 
-def is_folder(link: str) -> bool:
+def is_folder(link: str, hub: str = "") -> bool:
     """Return whether the link can only be meant as a folder or model."""
-    return split(link).scheme == "s3" or is_hub_link(link)
+    return split(link).scheme == "s3" or is_hub_folder(link, hub)
 
 
 def may_be_folder(link: str) -> bool:

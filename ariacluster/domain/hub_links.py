@@ -5,25 +5,39 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import fields, split
 
 SOURCE = "huggingface"
 
 DEFAULT_HUB = "https://huggingface.co"
 
-_KIND, _NAME = r"(?:(?P<kind>models|datasets|spaces)/)?+", r"\w[\w.-]{0,95}+"
-_ID = rf"{_KIND}(?P<id>{_NAME}/{_NAME}|(?(kind){_NAME}(?=/tree/)|(?!)))"
-"""An old name such as `gpt2` has no organization. It must follow its kind, or a mirror's path could be taken for one."""
-_REVISION = r"(?P<revision>refs/(?:pr|convert)/[^/]++|[^/]++)"
+_NAME = r"\w[\w.-]{0,95}+"
+_KIND = r"(?:(?P<kind>models|datasets|spaces)/)?+"
+_ID = rf"{_KIND}(?P<id>{_NAME}(?:/{_NAME})?)"
+"""An old name such as `gpt2` has no organization."""
+_REVISION = r"(?P<revision>refs/(?:pr|convert)/[^/:]++|[^/:]++)"
 """As in `huggingface_hub`, the slashes of all other revisions must be encoded."""
 _PATH = r"(?:/(?P<path>(?s:.*)))?"
+_TAG = r":(?P<tag>\w[\w.-]{0,254}+)/?"
+"""A quantization, as llama.cpp and Ollama write it."""
 
-_SHORT = re.compile(rf"(?i:hf)://{_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))(?:@{_REVISION})?{_PATH}", re.ASCII)
-_PAGE = re.compile(rf"/{_ID}(?:/tree/{_REVISION}{_PATH}|/)?", re.ASCII)
-_IN_HUB = rf"/{_KIND}(?P<id>{_NAME}(?:/{_NAME})?)/(?:tree|resolve)/{_REVISION}{_PATH}"
+_SHORT = re.compile(
+    rf"(?i:hf|huggingface)://{_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))(?:@{_REVISION})?(?:{_TAG}|{_PATH})", re.ASCII
+)
+_PAGE = re.compile(rf"/{_ID}(?:/(?P<view>tree|commits?|blob|blame|raw|resolve)/{_REVISION}{_PATH}|{_TAG}|/)?", re.ASCII)
+_IN_HUB = re.compile(rf"/{_ID}/(?:tree|resolve)/{_REVISION}{_PATH}", re.ASCII)
+_ADDRESS = re.compile(rf"(?P<hub>https?://[^/]++.*?){_IN_HUB.pattern}", re.ASCII)
+_FILE_VIEWS = ("blob", "blame", "raw", "resolve")
 
-_SITE = re.compile(r"https?://(?:www\.)?(?:huggingface|hf)\.co(?=/)", re.IGNORECASE)
-_OTHER_PAGES = re.compile(r"/(?:api|avatars|blog|collections|docs|learn|organizations|papers|posts|settings|tasks)/")
+_SITE = re.compile(r"(?:https?://|(?:ssh://)?git@)?(?:www\.)?(?:huggingface|hf)\.co(?:/|:(?!\d+/))", re.IGNORECASE)
+"""The scheme may be missing, and Git writes `git@hf.co:ORG/NAME`."""
+_OTHER_PAGES = re.compile(
+    r"/(?:api|avatars|blog|collections|docs|learn|organizations|papers|posts|settings|tasks)(?:/|\Z)"
+    r"|/(?:models|datasets|spaces)/?\Z"
+)
+
+_PART = re.compile(r"(?<=-)\d{5}(?=-of-\d{5}\.gguf\Z)|(?<=\.gguf\.part)\d{1,5}(?=of\d+\Z)", re.IGNORECASE)
+"""The number in `m-00002-of-00003.gguf`, or in `m.gguf.part2of3`."""
 
 
 class HubFolder(NamedTuple):
@@ -43,6 +57,16 @@ class HubFolder(NamedTuple):
     def api_link(self, view: str) -> str:
         return self._address(f"/api/{self.kind}", view)
 
+    def distinct_name(self, name: str, other: "HubFolder | None") -> str:
+        """Return a longer name for its folder, because another download has `name`. `other`: its source, if it is a hub."""
+        if other and other.id == self.id and other.kind != self.kind:
+            return f"{self.kind}-{name}"
+        if other and other.id == self.id and other.revision != self.revision:
+            is_commit = re.fullmatch(r"[0-9a-f]{40}", self.revision)
+            label = self.revision[:7] if is_commit else re.sub(r"[^\w.-]+", "-", self.revision)
+            return f"{name}-{label}"
+        return f"{self.id.rpartition('/')[0] or self.kind}-{name}"
+
     def _address(self, prefix: str, view: str) -> str:
         revision, path = quote(self.revision, "", errors="replace"), quote(self.path, errors="replace")
         return f"{self.hub}{prefix}/{self.id}/{view}/{revision}/{path}".removesuffix("/")
@@ -58,14 +82,61 @@ def validate_hub(address: str, field: str) -> str:
 
 
 def is_hub_link(link: str, hub: str = "") -> bool:
-    """Return whether the link begins with `hf://`, or is the page of a repository on Hugging Face or on `hub`."""
-    return split(link).scheme == "hf" or _match_page(link, hub) is not None
+    """Return whether the link begins with `hf://`, or names a repository or its files on Hugging Face or on `hub`."""
+    return split(link).scheme in ("hf", "huggingface") or _match_page(link, hub) is not None
+
+
+def is_hub_folder(link: str, hub: str = "") -> bool:
+    """Return whether it is such a link, and can't be meant as a single file or page."""
+    if not (page := _match_page(link, hub)):
+        return is_hub_link(link)
+    may_be_organization = "/" not in page["id"] and not page["view"]
+    return not (may_be_organization or is_file_link(link, hub))
+
+
+def is_file_link(link: str, hub: str = "") -> bool:
+    """Return whether the link is the page or the content of one file on Hugging Face or on `hub`."""
+    page = _match_page(link, hub)
+    return bool(page and page["view"] in _FILE_VIEWS and page["path"])
+
+
+def is_bare_name(text: str) -> bool:
+    """Return whether the text looks like `ORG/NAME`, and not like `example.org/file`."""
+    first, slash, _ = text.partition("/")
+    return bool(slash and "." not in first and _SHORT.fullmatch(f"hf://{text}"))
 
 
 def to_address(link: str, hub: str) -> str:
-    """Return the address of such a link on `hub`, by default on Hugging Face itself. Raises `InvalidInput`."""
+    """Return the address of such a link on `hub`, by default on Hugging Face itself. All parts of a split file have the
+    address of the first. Raises `InvalidInput`."""
+    folder = parse_link(link, hub)
+    first_part = _PART.sub(lambda number: "1".zfill(len(number[0])), folder.path)
+    return folder._replace(path=first_part).link("tree")
+
+
+def to_content_link(link: str, hub: str = "") -> str:
+    """Return the link of the content for a file's page, on the same server. Other links stay. Raises `InvalidInput`."""
+    page = _match_page(link, hub)
+    if not (page and is_file_link(link, hub)) or (page["view"] == "resolve" and "://" in link):
+        return link
+    return parse_link(link, "" if _SITE.match(link) else hub).link("resolve")
+
+
+def quantization_of(link: str, hub: str = "") -> str:
+    """Return the tag of a link such as `hf://ORG/NAME:Q4_K_M`; empty if it has none."""
+    found = _SHORT.fullmatch(link) or _match_page(link, hub)
+    return (found and found["tag"]) or ""
+
+
+def with_part(path: str, number: str) -> str:
+    """Return the path of a split GGUF file with this text in place of the part's number. Other paths stay."""
+    return _PART.sub(number, path)
+
+
+def parse_link(link: str, hub: str) -> HubFolder:
+    """Read any link for which `is_hub_link` is true, as one on `hub`. Raises `InvalidInput`."""
     hub = validate_hub(hub, "hub") or DEFAULT_HUB
-    return _folder(_SHORT.fullmatch(link) or _match_page(link, hub), hub).link("tree")
+    return _folder(_SHORT.fullmatch(link) or _match_page(link, hub), hub)
 
 
 def parse_address(address: str, hub: str = "") -> HubFolder:
@@ -73,22 +144,36 @@ def parse_address(address: str, hub: str = "") -> HubFolder:
 
     Give `hub` for the address of a file's content: `https://mirror/hf/gpt2/resolve/…` could also be the model `hf/gpt2`.
     """
-    root = re.escape(hub) if hub else r"https?://[^/]++.*?"
-    found = re.fullmatch(rf"(?P<hub>{root}){_IN_HUB}", address, re.ASCII)
+    if hub:
+        return _folder(_IN_HUB.fullmatch(address, len(hub)) if address.startswith(hub) else None, hub)
+    found = _ADDRESS.fullmatch(address)
     return _folder(found, found["hub"] if found else "")
 
 
 def _match_page(link: str, hub: str) -> re.Match[str] | None:
-    root = site[0] if (site := _SITE.match(link)) else hub.rstrip("/")
-    if not (root and link.startswith(f"{root}/")):
+    if site := _SITE.match(link):
+        root = site[0]
+    elif hub:
+        root = f"{hub.rstrip('/')}/"
+        root = root if link.startswith(root) else root.partition("://")[2]
+    else:
         return None
-    path = split(link.removeprefix(root)).path
-    return None if _OTHER_PAGES.match(path) else _PAGE.fullmatch(path)
+    if not (root and link.startswith(root)):
+        return None
+    url = split(f"{DEFAULT_HUB}/{link.removeprefix(root)}")
+    page = None if _OTHER_PAGES.match(url.path) else _PAGE.fullmatch(url.path)
+    # The hub shows the details of a file on top of the repository's page.
+    if page and (shown := next(iter(fields(url.query, "show_file_info")), "")):
+        repository = f"/{page['kind'] or 'models'}/{page['id']}"
+        return _PAGE.fullmatch(f"{repository}/blob/{page['revision'] or 'main'}/{quote(shown, errors='replace')}")
+    return page
 
 
 def _folder(found: re.Match[str] | None, hub: str) -> HubFolder:
     if found:
         revision, path = unquote(found["revision"] or "main"), unquote(found["path"] or "").strip("/")
         if {".", ".."}.isdisjoint([revision, *path.split("/")]):
-            return HubFolder(hub, found["kind"] or "models", found["id"], revision, path)
-    raise InvalidInput("input.expected", expected="hf://[datasets/]ORG/NAME[@REVISION][/PATH]", field="url")
+            return HubFolder(hub, found["kind"] or "models", found["id"].removesuffix(".git"), revision, path)
+    raise InvalidInput(
+        "input.expected", expected="hf://[datasets/]ORG/NAME[@REVISION][/PATH | :QUANTIZATION]", field="url"
+    )

@@ -23,6 +23,7 @@ from ariacluster.domain.file_names import (
     parse_index_out,
     split_path,
 )
+from ariacluster.domain.hub_links import is_bare_name, is_hub_link, to_content_link
 from ariacluster.domain.parameterized_links import expand_links
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Listed, Priority, TaskSpec, spec_size
@@ -196,7 +197,7 @@ def _cleaned(urls: Sequence[str]) -> list[str]:
     if len(urls) > MAX_URLS or sum(map(len, urls)) > MAX_RAW_CHARS:
         _urls(urls)  # raises the more helpful error, if there is one
         raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
-    return [_fit_magnet(clean_link(url)) for url in urls]
+    return [_fit_magnet(to_content_link(clean_link(url))) for url in urls]
 
 
 def _fit_magnet(url: str) -> str:
@@ -230,8 +231,7 @@ def _url(url: str, field: str, max_chars: int = MAX_URL_CHARS) -> str:
         raise InvalidInput("input.no_link", field=field)
     parts = split(url)
     if parts.scheme not in SCHEMES:
-        code = "input.unknown_scheme" if parts.scheme else "input.no_scheme"
-        raise InvalidInput(code, scheme=parts.scheme, schemes=", ".join(SCHEMES), field=field)
+        raise _scheme_error(url, parts.scheme, field)
     if parts.scheme == "magnet":
         if not info_hash_of(url):
             if any(lower(topic).startswith("urn:btmh:") for topic in fields(parts.query, "xt")):
@@ -242,6 +242,15 @@ def _url(url: str, field: str, max_chars: int = MAX_URL_CHARS) -> str:
     elif parts.login is not None and (parts.login[:1] in ("", ":") or set(parts.login) & set("[]")):
         raise InvalidInput("input.login", field=field)
     return parts.scheme
+
+
+def _scheme_error(url: str, scheme: str, field: str) -> InvalidInput:
+    if scheme == "s3" or is_hub_link(url):
+        return InvalidInput("input.folder_link", field=field)
+    if is_bare_name(url):
+        return InvalidInput("input.model_name", name=url, field=field)
+    code = "input.unknown_scheme" if scheme else "input.no_scheme"
+    return InvalidInput(code, scheme=scheme, schemes=", ".join([*SCHEMES, "hf", "s3"]), field=field)
 
 
 def _text(value: Any, field: str) -> str:

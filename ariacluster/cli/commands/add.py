@@ -18,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.add_groups import GroupAdder
+from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
@@ -35,6 +36,7 @@ from ariacluster.cli.task_options import (
     parse_start_time,
 )
 from ariacluster.cli.task_view import locations
+from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA
@@ -213,7 +215,12 @@ async def add(
         typer.Option("--group", metavar="NAME", help="Add the links as one group, in a folder of this name."),
     ] = None,
     hf_token: Annotated[
-        str, typer.Option("--hf-token", metavar="TOKEN", help="Your token for Hugging Face. Default: $HF_TOKEN.")
+        str,
+        typer.Option(
+            "--hf-token",
+            metavar="TOKEN",
+            help="Your token for Hugging Face. Default: $HF_TOKEN, or that of `hf auth login`.",
+        ),
     ] = "",
     hf_endpoint: Annotated[
         str,
@@ -277,7 +284,7 @@ async def add(
         common=GroupCreate(
             include=include or [], exclude=exclude or [], replace=replace, hub=hub, sync_every=sync_every
         ),
-        token=hf_token,
+        hub=HubLinks(mirror=hub, token=hf_token),
         recursive=recursive or dry_run,
         dry_run=dry_run,
         verbose=not watch,
@@ -291,7 +298,10 @@ async def add(
             # The list comes first, so that errors have its line numbers.
             await groups.add_list(client, group, "\n".join(filter(None, [text, *(urls or [])])), common)
             requests = []
+        is_discovered = client.url != locate(invocation.url_option, os.environ)
+        await groups.prepare(client, [item.task for item in requests], is_discovered=is_discovered)
         requests = [item for item in requests if not await groups.take_folder(client, item.task, item.source)]
+        requests = [item._replace(task=groups.as_file(item.task)) for item in requests]
         if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
             output.note("Each link becomes its own download. To add a long list as one, use --group NAME.")
         return_tasks = watch or output.format == "json"

@@ -1,16 +1,17 @@
 """The part of `add` for folders, models and named lists of links."""
 
-import os
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from ariacluster.cli.commands.add_models import HubLinks, read_saved_token
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.group_view import change_lines, describe_files, listing_spinner, note_odd_entries, preview_lines
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import can_ask, confirm
 from ariacluster.cli.task_options import ARGUMENTS
+from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
@@ -27,12 +28,12 @@ _ARGUMENTS = ARGUMENTS | {"name": "--out", "include": "--include", "hub": "--hf-
 class GroupAdder:
     """Adds or previews groups, prints the results and collects them.
 
-    `common`: the fields for all folders. `token`: from `--hf-token`. `verbose`: print each added group.
+    `common`: the fields for all folders. `verbose`: print each added group.
     """
 
     output: Output
     common: GroupCreate
-    token: str
+    hub: HubLinks
     recursive: bool
     dry_run: bool
     verbose: bool
@@ -43,8 +44,22 @@ class GroupAdder:
     code: int = ExitCode.DONE
 
     def has_token_for(self, task: TaskCreate) -> bool:
-        has_own = any(line.lower().startswith("authorization:") for line in task.headers)
-        return bool(self.token or _environment_token()) and is_hub_link(_link_of(task), self.common.hub) and not has_own
+        return bool(self.hub.token_for(_link_of(task), task))
+
+    async def prepare(self, client: NodeClient, tasks: list[TaskCreate], *, is_discovered: bool) -> None:
+        """Call this before `take_folder`. `is_discovered`: the node was found by mDNS, so anybody could pose as it."""
+        links = [_link_of(task) for task in tasks]
+        await self.hub.read(client, links)
+        needs_token = not self.hub.given_token and any(is_hub_link(link, self.common.hub) for link in links)
+        if needs_token and (token := read_saved_token()):
+            if is_discovered:
+                self.output.note(f"This node gets your saved token only if you name it: {URL_VARIABLE}={client.url}")
+            else:
+                self.hub.saved_token = token
+
+    def as_file(self, task: TaskCreate) -> TaskCreate:
+        """Return the request for a task that `take_folder` has left."""
+        return self.hub.as_file(_link_of(task), task)
 
     async def add_list(self, client: NodeClient, name: str, text: str, defaults: TaskCreate) -> None:
         try:
@@ -56,7 +71,7 @@ class GroupAdder:
     async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
         """Add or offer the link of `task` if it is a folder, else return False. `source` names it in errors."""
         link = _link_of(task)
-        is_folder = self.recursive or folder_links.is_folder(link) or is_hub_link(link, self.common.hub)
+        is_folder = self.recursive or folder_links.is_folder(link) or self.hub.is_group(link, task)
         # A name or checksum shows that the page itself is wanted. Lists (`urls`) are too long to ask about each link.
         if not is_folder and (task.urls or task.out or task.checksum or not folder_links.may_be_folder(link)):
             return False
@@ -64,8 +79,6 @@ class GroupAdder:
         try:
             if not link:
                 raise InvalidInput("A folder needs one link, without mirrors.")
-            if self.has_token_for(task):
-                request = self._with_token(request)
             if not is_folder:
                 if (preview := await self._detect(client, request)) is None:
                     return False
@@ -73,7 +86,7 @@ class GroupAdder:
                 request = replace(request, listing=preview.listing)
             if task.options.get(PAUSE_METADATA) == "true":
                 raise InvalidInput("`--choose-files` is for torrents. For a folder, use `--dry-run` and `--include`.")
-            await self._send(client, request)
+            await self._send_with_token(client, request, link)
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:
                 raise  # the other links would fail, too
@@ -83,9 +96,15 @@ class GroupAdder:
             self.code = ExitCode.FAILED
         return True
 
-    def _with_token(self, request: GroupCreate) -> GroupCreate:
-        headers = [*request.defaults.headers, f"Authorization: Bearer {self.token or _environment_token()}"]
-        return replace(request, defaults=replace(request.defaults, headers=headers))
+    async def _send_with_token(self, client: NodeClient, request: GroupCreate, link: str) -> None:
+        try:
+            await self._send(client, replace(request, defaults=self.hub.with_token(link, request.defaults)))
+        except InvalidInput as error:
+            if not (self.hub.saved_token and error.message.startswith("group.token_for_mirror")):
+                raise
+            # An earlier `hf auth login` must not keep the user from getting a public model.
+            self.output.note("The cluster's mirror gets your saved token only if you name it with `--hf-endpoint`.")
+            await self._send(client, request)
 
     async def _detect(self, client: NodeClient, request: GroupCreate) -> GroupPreview | None:
         try:
@@ -140,10 +159,6 @@ class GroupAdder:
             raise InvalidInput("group.nothing_selected", total=preview.excluded_count, field="include")
         if preview.space_problem and not request.defaults.force:
             raise NotEnoughSpace(preview.space_problem)
-
-
-def _environment_token() -> str:
-    return os.environ.get("HF_TOKEN", "").strip()
 
 
 def _link_of(task: TaskCreate) -> str:

@@ -15,6 +15,7 @@ from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Chan
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
+from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state.file_locations import NO_ROOM
 from ariacluster_node.tasks.listings import Listings
 
@@ -177,6 +178,8 @@ class Plan:
     """Changed files are downloaded again."""
     local_servers: tuple[str, ...] = ()
     """See `Job`."""
+    listing: Listing | None = None
+    """The files at the source; None for a list of links."""
     listing_id: str = ""
     repository_files: list[Entry] | None = None
     """The entries for `GroupSpec.tree`; None if the group stays at its earlier commit."""

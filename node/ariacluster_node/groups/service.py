@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import added_secrets, has_same_route, has_server_secrets, is_encrypted, is_trusted
 from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
-from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
+from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, parse_address, quantization_of
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.url_parser import decoded, split
@@ -31,6 +31,7 @@ from ariacluster_node.groups.plan import Draft, Plan
 from ariacluster_node.groups.preview import Tree, holders_of
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.sources import gguf
 from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Submit, Sync
@@ -42,6 +43,7 @@ from ariacluster_node.state.file_locations import Folders, folders_of, is_wanted
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.status_report import UNKNOWN_FREE
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.listings import Listings
@@ -83,6 +85,7 @@ class Groups:
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
         """Return what `add` would do."""
+        request = await self._with_quantization(request, by_owner)
         async with self._planned(request, by_owner, tree := Tree()) as plan:
             free_bytes, problem = await self._space(plan)
             is_everywhere = plan.spec.copies == ALL
@@ -107,6 +110,7 @@ class Groups:
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
         """Add a group, or synchronize the one with this link. Committed when this returns. Raises `NotEnoughSpace`."""
+        request = await self._with_quantization(request, by_owner)
         # A script may add the links of a list in parallel, and all but one request would be refused as outdated.
         lock = self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext()
         async with lock, self._planned(request, by_owner) as plan:
@@ -194,6 +198,17 @@ class Groups:
                 await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
             yield plan
 
+    async def _with_quantization(self, request: GroupCreate, by_owner: bool) -> GroupCreate:
+        """Return the request with patterns for the quantization that its link names. All of them share one group."""
+        if not (tag := quantization_of((request.url or "").strip(), self.hub_choice.address(request.hub))):
+            return request
+        # A plan lists with the token of a known group, and keeps the listing for the next plan.
+        async with self._planned(replace(request, include=[], exclude=[]), by_owner) as plan:
+            assert plan.listing is not None
+            paths = [entry.path async for _, entry in in_turns(plan.listing.entries) if gguf.is_gguf(entry.path)]
+        patterns = await finish_in_thread(gguf.patterns_for, tag, paths)
+        return replace(request, include=[*request.include, *patterns], listing=plan.listing_id)
+
     def _repeat(self, plan: Plan, known: Task, request: GroupCreate) -> None:
         """Give the plan the spec of the known group, with the edit and the patterns of the request."""
         requested = plan.spec
@@ -242,12 +257,26 @@ class Groups:
         await self._compare(plan, await self.lister.list_files(plan.spec, local_servers=plan.local_servers), plan.group)
 
     async def _compare(self, plan: Plan, listing: Listing, requested: GroupSpec) -> None:
-        plan.spec = replace(plan.spec, out=plan.spec.out or listing.name)
+        plan.listing = listing
+        plan.spec = replace(plan.spec, out=plan.spec.out or self._free_name(plan.spec, listing))
         plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
         self._check_group(plan)
         await FolderPlanner(plan, listing, requested, self.origin_probe).run(self.downloaded)
         if plan.group.revision == listing.revision:
             plan.repository_files = listing.tree
+
+    def _free_name(self, spec: TaskSpec, listing: Listing) -> str:
+        """Return the name for a new group. A model avoids the folders of other sources on all nodes, where it may go later."""
+        if listing.source != SOURCE:
+            return listing.name
+        state, source = self.replica.state, _source_of(spec)
+        groups = (state.tasks[task_id].spec for task_id in state.groups)
+        taken = {other.out: other for other in groups if other.dir == spec.dir and _source_of(other) != source}
+        name = listing.name
+        while other := taken.get(name):
+            other_folder = parse_address(other.urls[0]) if _group_of(other).source == SOURCE else None
+            name = parse_address(spec.urls[0]).distinct_name(name, other_folder)
+        return name
 
     def _validate(self, request: GroupCreate) -> TaskSpec:
         """Return the group as it is requested, with decrypted secrets. It may have no name yet."""

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.checksums import GIT_BLOB, MAX_BLOB_BYTES
 from ariacluster.domain.errors import ListingFailed
-from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
+from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address, with_part
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
@@ -25,6 +25,9 @@ T = TypeVar("T")
 
 JSON_WEIGHT = 3
 """A page is decoded in one step, which takes about three times its bytes. A mirror may still send 100,000 files at once."""
+
+_EXTENSION = re.compile(r"(?<=[^.])(?:-\d{5}-of-\d{5}\.gguf|\.gguf\.part\d+of\d+|\.[^.]+)\Z")
+"""The end of a file's name that the name of its folder lacks."""
 
 
 class _Revision(msgspec.Struct):
@@ -66,8 +69,8 @@ async def list_hugging_face(walk: Walk) -> Listing:
         if error.status != 404 or not folder.path or walk.file_count:
             raise
     if folder.path and not walk.file_count:
-        walk.add(await _find_file(walk, folder))
-        name = name.with_suffix("")
+        await _add_file(walk, folder)
+        name = name.with_name(_EXTENSION.sub("", name.name))
     # The mirror lists a gated repository in any case, because the cluster may have its files.
     if revision.gated and not (walk.spec.group and walk.spec.group.is_mirrored):
         await _check_access(walk)
@@ -106,11 +109,14 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
         walk.turn_page(query)
 
 
-async def _find_file(walk: Walk, file: HubFolder) -> Entry:
+async def _add_file(walk: Walk, file: HubFolder) -> None:
+    """Add a file with all its parts: no program can load one part of a split GGUF file."""
     parent = file._replace(path=file.path.rpartition("/")[0])
-    if found := [item async for item in _files_in(walk, parent, "recursive=false") if item.path == file.path]:
-        return _entry(parent, found[0])
-    raise ListingFailed("listing.failed", error="failure.hub_path")
+    async for item in _files_in(walk, parent, "recursive=false"):
+        if with_part(item.path, "*") == with_part(file.path, "*"):
+            walk.add(_entry(parent, item))
+    if not walk.file_count:
+        raise ListingFailed("listing.failed", error="failure.hub_path")
 
 
 async def _check_access(walk: Walk) -> None:
@@ -123,7 +129,9 @@ async def _check_access(walk: Walk) -> None:
         try:
             await walk.pages.fetch(largest.url, method="HEAD")
         except GatewayError as error:
-            if error.status in (401, 403) and not error.is_redirected:  # a signed link may be only for GET
+            # A signed link may be only for GET, but a renamed repository redirects, too.
+            is_from_hub = not error.is_redirected or details_of(error.message).get("error") == "failure.hub_gated"
+            if error.status in (401, 403) and is_from_hub:
                 raise
 
 

@@ -34,6 +34,7 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
+from ariacluster.domain.hub_links import to_content_link
 from ariacluster.domain.task import (
     MAX_SYNC_INTERVAL_S,
     MIN_SYNC_INTERVAL_S,
@@ -358,7 +359,8 @@ class Submissions:
         options["not_before"] = _to_ms(create.not_before)
         options["deliver_to"] = resolve_here(create.deliver_to, self._local_node.member)
         now = self._clock.now() if self._replica.knows_time.is_set() else 0
-        spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
+        urls = [to_content_link(url, self._replica.state.settings.hf_endpoint) for url in urls_of(create)]
+        spec = task_validation.validate_task(urls=urls, now=now, **options)
         stored = self._encrypt(spec, repeats)
         task_validation.validate_size(stored)  # a hand-over or merge needs room for the rest of the task
         return stored

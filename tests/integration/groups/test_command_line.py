@@ -19,6 +19,8 @@ from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers.folder_servers import folder_server
+from tests.support.servers.hub import TOKEN
+from tests.support.servers.hub import hub as fake_hub
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(240)]
 
@@ -224,6 +226,34 @@ async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
         assert (await site.node.post("/groups", body))[0] == 200
     assert "matches 2 downloads" in (await site.run("task", "rm", "twin", code=1)).err
     await site.run("task", "show", "a" * 16, code=1)
+
+
+async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "token").write_text(TOKEN.removeprefix("Bearer ") + "\n")
+    async with fake_hub("org/files", {"a/one.bin": b"1", "two.bin": b"2", "three.bin": b"3"}) as served:
+        served.is_gated = True
+        environ = {"HF_TOKEN_PATH": str(tmp_path / "token"), "HF_ENDPOINT": served.site.url}
+        page = "https://huggingface.co/org/files/blob/main"
+        await site.run("add", "--watch", f"{page}/a/one.bin", code=0, stdin="", **environ)
+        assert (site.node.downloads / "files-a-one/one.bin").read_bytes() == b"1"
+        links = f"{page}/two.bin\nhf.co/org/files/resolve/main/three.bin\n"
+        await site.run("add", "--watch", "--node", site.node.name, "-i", "-", code=0, stdin=links, **environ)
+    assert [(site.node.downloads / name).read_bytes() for name in ("two.bin", "three.bin")] == [b"2", b"3"]
+
+
+async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("secret")
+    async with fake_hub("org/public", {"a.bin": b"1"}) as served:
+        await site.run("settings", "set", f"hf_endpoint={served.site.url}")
+        page = f"{served.site.url}/org/public/blob/main/a.bin"
+        try:
+            await site.run("add", "--watch", "hf://org/public", page, HF_TOKEN_PATH=str(tmp_path / "token"))
+            _, task = await site.node.post("/tasks", {"url": page, "paused": True})
+        finally:
+            await site.run("settings", "set", "hf_endpoint=")
+    assert all((site.node.downloads / name / "a.bin").exists() for name in ("public", "public-a"))
+    assert task["urls"] == [page.replace("/blob/", "/resolve/")]
+    assert not any("Authorization" in request.headers for request in served.site.requests)
 
 
 async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -> None:

@@ -5,7 +5,7 @@ import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlencode
 
 import pytest
 import pytest_asyncio
@@ -108,6 +108,55 @@ async def test_link_selects_data_set_revision_and_path(node: Node) -> None:
         await add(node, "hf://datasets/org/set/en/a.csv", hub=served.site.url)
     assert content(node.downloads / "set-en") == {"a.csv": b"a", "x/b.csv": b"b"}
     assert content(node.downloads / "set-en-a") == {"a.csv": b"main"}
+
+
+async def test_quantizations_share_the_group_of_their_model(node: Node) -> None:
+    wanted = {"m-Q4_K_M.gguf": b"4", "mmproj-F16.gguf": b"p"}
+    parts = {"Q8_0/m-00001-of-00002.gguf": b"1", "Q8_0/m-00002-of-00002.gguf": b"2"}
+    async with hub("org/quants", wanted | parts | {"m-IQ4_K_M.gguf": b"i", "README.md": b"r"}) as served:
+        served.is_gated, token = True, {"headers": [f"Authorization: {TOKEN}"]}
+        first = await add(node, "hf.co/org/quants:q4_k_m", hub=served.site.url, defaults=token)
+        assert content(node.downloads / "quants") == wanted
+        assert sum("/revision/" in request.path for request in served.site.requests) == 1
+        second = await add(node, "hf://org/quants:Q8_0", hub=served.site.url)
+        _, problem = await node.post("/groups/preview", {"url": "hf://org/quants:Q4_K", "hub": served.site.url})
+    assert first["id"] == second["id"] and content(node.downloads / "quants") == wanted | parts
+    assert "IQ4_K_M, Q4_K_M, Q8_0" in problem["detail"]
+
+
+async def test_any_part_of_a_split_file_brings_all_parts(node: Node) -> None:
+    parts = {f"m-0000{number}-of-00003.gguf": b"%d" % number for number in (1, 2, 3)}
+    files = {f"Q8/{name}": body for name, body in (parts | {"other-00001-of-00003.gguf": b"x"}).items()}
+    async with hub("org/split", files) as served:
+        links = ["hf://org/split/Q8/m-00002-of-00003.gguf", "hf.co/org/split/blob/main/Q8/m-00003-of-00003.gguf"]
+        assert len({(await add(node, link, hub=served.site.url))["id"] for link in links}) == 1
+    assert content(node.downloads / "split-Q8-m") == parts
+
+
+async def test_models_of_one_name_land_side_by_side(node: Node) -> None:
+    async with hub("org/twin", {"a": b"main"}) as served, hub("other/twin", {"a": b"other"}) as other:
+        served.commit({"a": b"pr"}, "refs/pr/1")
+        links = {"org/twin": served, "org/twin@refs/pr/1": served, "other/twin": other}
+        first, again = [
+            [(await add(node, f"hf://{link}", hub=server.site.url))["id"] for link, server in links.items()]
+            for _ in range(2)
+        ]
+    found = [content(node.downloads / name)["a"] for name in ("twin", "twin-refs-pr-1", "other-twin")]
+    assert first == again and found == [b"main", b"pr", b"other"]
+
+
+async def test_renamed_repository_gets_the_token_after_the_redirect(node: Node) -> None:
+    def answer(request: Request) -> Response:
+        if "/former/" in request.path:
+            return redirect(f"{request.path.replace('/former/', '/org/renamed/')}?{urlencode(request.query)}")
+        return served.answer(request)
+
+    async with hub("org/renamed", MODEL) as served, scripted(answer) as site:
+        served.is_gated = True
+        _, problem = await node.post("/groups", {"url": "hf://former", "hub": site.url})
+        assert "Accept its terms" in problem["detail"]
+        await add(node, "hf://former", hub=site.url, defaults={"headers": [f"Authorization: {TOKEN}"]})
+    assert content(node.downloads / "former") == MODEL
 
 
 async def test_errors_of_the_hub_are_explained_beforehand(node: Node) -> None:

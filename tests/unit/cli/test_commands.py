@@ -643,7 +643,7 @@ async def test_invalid_url_does_not_stop_the_others(site: ServedSite, run: Run) 
     assert "one.iso" in first and site.tasks()[0].id in first and "No online node has the tag disk=big." in first
     assert "two.iso" in second
     assert ran.err.splitlines() == [
-        "error: gopher://o/x: This URL has the scheme 'gopher'; Aria Cluster downloads http, https, ftp, sftp, magnet.",
+        "error: gopher://o/x: This URL has the scheme 'gopher'; Aria Cluster downloads http, https, ftp, sftp, magnet, hf, s3.",
     ]
 
 

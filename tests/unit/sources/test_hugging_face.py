@@ -7,7 +7,7 @@ import pytest
 
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed
-from ariacluster.domain.hub_links import DEFAULT_HUB, HubFolder, parse_address
+from ariacluster.domain.hub_links import DEFAULT_HUB, HubFolder, parse_address, quantization_of
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
 from ariacluster.domain.task_validation import validate_task
@@ -59,6 +59,19 @@ async def listed(tree: Script) -> list[Entry]:
         ("hf://datasets/o/m@refs/convert/parquet/en", "datasets/o/m/tree/refs%2Fconvert%2Fparquet/en"),
         ("http://hf.co/o/m?library=x#top", "o/m/tree/main"),
         ("https://huggingface.co/datasets/o/m/tree/v1/x%20y", "datasets/o/m/tree/v1/x%20y"),
+        ("huggingface.co/o/m", "o/m/tree/main"),
+        ("HF.co/spaces/o/m/", "spaces/o/m/tree/main"),
+        ("huggingface://o/m", "o/m/tree/main"),
+        ("https://huggingface.co/o/m.git", "o/m/tree/main"),
+        ("git@hf.co:datasets/o/m.git", "datasets/o/m/tree/main"),
+        ("ssh://git@hf.co/o/m", "o/m/tree/main"),
+        (f"https://huggingface.co/o/m/commit/{SHA}#d2h-1", f"o/m/tree/{SHA}"),
+        ("https://huggingface.co/o/m/tree/refs%2Fpr%2F1", "o/m/tree/refs%2Fpr%2F1"),
+        ("https://huggingface.co/gpt2/tree/main", "models/gpt2/tree/main"),
+        ("hf://o/m/Q8_0/m-00002-of-00003.gguf", "o/m/tree/main/Q8_0/m-00001-of-00003.gguf"),
+        ("hf://o/m/m.gguf.part12of13", "o/m/tree/main/m.gguf.part01of13"),
+        ("hf://o/m/m-00002-of-00003.safetensors", "o/m/tree/main/m-00002-of-00003.safetensors"),
+        ("hf://o/m/a:b", "o/m/tree/main/a%3Ab"),
     ],
 )
 def test_all_forms_of_a_link_lead_to_one_address(link: str, path: str) -> None:
@@ -66,6 +79,63 @@ def test_all_forms_of_a_link_lead_to_one_address(link: str, path: str) -> None:
     assert folder_links.resolve(link, "") == (f"https://huggingface.co/{path}", "huggingface")
     for form in (link, f"{MIRROR}/{path}"):
         assert folder_links.resolve(form, f"{MIRROR}/") == (f"{MIRROR}/{path}", "huggingface")
+
+
+@pytest.mark.parametrize("root", ["https://huggingface.co", "http://www.hf.co", "hf.co", MIRROR, MIRROR[8:]])
+@pytest.mark.parametrize(
+    ("rest", "short"),
+    [
+        ("o/m/blob/main/a/b%20c.bin", "o/m/a/b c.bin"),
+        ("o/m/resolve/main/a/b.bin?download=true", "o/m/a/b.bin"),
+        ("o/m/raw/v1/a.json#L3", "o/m@v1/a.json"),
+        ("o/m/resolve/refs/pr/1/a", "o/m@refs/pr/1/a"),
+        ("o/m?show_file_info=Q8%2Fm.gguf", "o/m/Q8/m.gguf"),
+        ("o/m/tree/v1/Q8?show_file_info=Q8/m.gguf", "o/m@v1/Q8/m.gguf"),
+        ("datasets/o/m/blob/main/a.csv", "datasets/o/m/a.csv"),
+        ("spaces/o/m/resolve/main/app.py", "spaces/o/m/app.py"),
+        ("gpt2", "gpt2"),
+        ("datasets/squad", "datasets/squad"),
+        ("gpt2/resolve/main/a", "gpt2@main/a"),
+    ],
+)
+def test_link_of_the_site_leads_to_the_address_of_the_short_link(root: str, rest: str, short: str) -> None:
+    assert folder_links.resolve(f"{root}/{rest}", MIRROR) == folder_links.resolve(f"hf://{short}", MIRROR)
+
+
+@pytest.mark.parametrize("link", ["hf://o/m:Q4_K", "hf://o/m@main:Q4_K", "hf.co/o/m:Q4_K", f"{MIRROR}/o/m:Q4_K"])
+def test_quantization_is_no_part_of_the_address(link: str) -> None:
+    assert quantization_of(link, MIRROR) == "Q4_K"
+    assert folder_links.resolve(link, MIRROR)[0] == f"{MIRROR}/o/m/tree/main"
+
+
+@pytest.mark.parametrize(
+    ("link", "stored"),
+    [
+        ("https://huggingface.co/o/m/blob/main/a%20b", "https://huggingface.co/o/m/resolve/main/a%20b"),
+        ("hf.co/datasets/o/m/resolve/v1/a", "https://huggingface.co/datasets/o/m/resolve/v1/a"),
+        ("https://hf.co/o/m/resolve/main/a?download=true", "https://hf.co/o/m/resolve/main/a?download=true"),
+        ("https://git.example/o/m/blob/main/a", "https://git.example/o/m/blob/main/a"),
+    ],
+)
+def test_ordinary_download_gets_the_file_instead_of_its_page(link: str, stored: str) -> None:
+    assert validate_task(urls=[link]).urls == (stored,)
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("org/name", "`hf://org/name`"),
+        ("org/name-3.1:Q4_K_M", "`hf://org/name-3.1:Q4_K_M`"),
+        ("datasets/org/name", "`hf://datasets/org/name`"),
+        ("example.org/file", "magnet, hf, s3"),
+        ("hf://org/name", "POST /groups"),
+        ("s3://bucket/key", "POST /groups"),
+    ],
+)
+def test_name_that_is_no_link_of_a_file_gets_advice(text: str, advice: str) -> None:
+    with pytest.raises(InvalidInput) as raised:
+        validate_task(urls=[text])
+    assert advice in raised.value.detail
 
 
 def test_model_without_an_organization_is_told_from_the_path_of_a_mirror() -> None:

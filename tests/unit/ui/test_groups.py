@@ -122,3 +122,17 @@ def test_sync_offers_to_replace_an_earlier_download_although_nothing_has_changed
     assert replace_action(task(1), Changes()) == ""
     waiting = task(1, reason_code="storage.no_room_beside_older")
     assert replace_action(waiting, Changes()) == "Replace the earlier download"
+
+
+def test_file_on_the_hub_is_a_model_only_if_it_is_alone() -> None:
+    page = "https://mirror.example/org/model/blob/main/a.bin"
+    link = check_text(page, "https://mirror.example")["only_link"]
+    assert (link["is_model"], link["may_be_folder"], link["is_folder"]) == (True, True, False)
+    assert check_text("hf.co/org/model:Q4_K_M")["only_link"]["is_folder"]
+    several = check_text("hf.co/org/model/blob/main/a\nhttps://hf.co/org/model/resolve/main/b")
+    assert (several["links"], several["invalid"]) == (2, 0)
+
+
+async def test_files_of_a_quantization_are_left_out_by_exclude() -> None:
+    rows = await choices(["m.gguf", "mmproj-F16.gguf"])
+    assert narrow_patterns(rows, {rows[0].number}, [], [], may_include=False) == ([], ["mmproj-F16.gguf"])

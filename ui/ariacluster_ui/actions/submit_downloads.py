@@ -10,6 +10,7 @@ from nicegui import ui
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
+from ariacluster.domain.hub_links import quantization_of
 from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
@@ -26,6 +27,9 @@ from ariacluster_ui.uploads import Uploads, to_base64
 MAX_UNDO = 1000
 """More new downloads than this can't be removed again with one click."""
 
+SETTINGS_TIMEOUT_S = 1.0
+"""The user waits for the check of the links, which needs the settings only to recognize those of a mirror."""
+
 
 class AddDialog:
     """The dialog of one tab."""
@@ -36,6 +40,8 @@ class AddDialog:
         self._listing: asyncio.Task[Any] | None = None
         self._choices: list[Choice] = []
         """The rows of the latest preview."""
+        self._hub = ""
+        """The cluster's mirror of Hugging Face."""
         layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
         dialog.on("check", self._check)
@@ -43,9 +49,14 @@ class AddDialog:
         dialog.on("submit", self._submit)
         layout.on_add = lambda: layout.send({"type": "open_add_dialog"})
 
-    def _check(self, event: Any) -> None:
+    async def _check(self, event: Any) -> None:
         text = str(event.args.get("text", ""))[:MAX_TEXT]
-        self._layout.send({"type": "links_checked", "request": event.args.get("request"), **check_text(text)})
+        with suppress(AriaClusterError, TimeoutError):
+            async with asyncio.timeout(SETTINGS_TIMEOUT_S):
+                self._hub = (await self._layout.store.client.settings()).hf_endpoint
+        self._layout.send(
+            {"type": "links_checked", "request": event.args.get("request"), **check_text(text, self._hub)}
+        )
 
     def _stop_listing(self) -> None:
         if self._listing is not None:
@@ -121,7 +132,11 @@ class AddDialog:
         client, request = self._layout.store.client, parse_group(form)
         if folder := form.get("folder"):
             wanted = set(folder.get("wanted", []))
-            include, exclude = narrow_patterns(self._choices, wanted, request.include, request.exclude)
+            # The node adds the files of a quantization to `include`, so only `exclude` can leave one out.
+            may_include = not quantization_of(request.url or "", self._hub)
+            include, exclude = narrow_patterns(
+                self._choices, wanted, request.include, request.exclude, may_include=may_include
+            )
             request = msgspec.structs.replace(request, include=include, exclude=exclude)
         result = await client.add_group(request)
         if failed := form.get("failed_task"):

@@ -45,7 +45,7 @@ def choices_of(preview: GroupPreview) -> list[Choice]:
 
 
 def narrow_patterns(
-    choices: list[Choice], wanted: Collection[int], include: list[str], exclude: list[str]
+    choices: list[Choice], wanted: Collection[int], include: list[str], exclude: list[str], *, may_include: bool = True
 ) -> tuple[list[str], list[str]]:
     """Return the shortest `include` and `exclude` that select only the `wanted` rows of a preview with these patterns.
 
@@ -61,7 +61,7 @@ def narrow_patterns(
     if excluded := _patterns_for(unchecked, checked):
         options.append((include, exclude + excluded))
     # A folder's name would bring back the files in it that `include` has left out.
-    if included := _patterns_for(checked, choices if include else unchecked):
+    if may_include and (included := _patterns_for(checked, choices if include else unchecked)):
         options.append((included, exclude))
     if not options:
         raise InvalidInput("folder.unlisted_choice")

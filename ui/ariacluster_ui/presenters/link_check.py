@@ -20,10 +20,11 @@ MAX_TEXT = 400_000
 """Characters, about 4,000 links. The command line takes longer lists."""
 
 
-def check_text(text: str) -> dict[str, Any]:
+def check_text(text: str, hub: str = "") -> dict[str, Any]:
     """Return the number of `links`, `magnets` and `invalid` lines, and the first invalid lines with the reason.
 
-    `only_link`: set if the text is a single link that the user could add as a folder.
+    `only_link`: set if the text is a single link that the user could add as a folder. `hub`: the cluster's mirror of
+    Hugging Face.
     """
     try:
         entries, errors = input_file.read(text, MAX_BATCH)
@@ -35,12 +36,14 @@ def check_text(text: str) -> dict[str, Any]:
     only_link = None
     for entry in entries:
         link = entry.urls[0]
-        is_alone, is_folder = len(entries) == 1 and text.strip() == link, folder_links.is_folder(link)
+        is_alone, is_folder = len(entries) == 1 and text.strip() == link, folder_links.is_folder(link, hub)
         if is_folder and not is_alone:
             invalid[entry.line] = t("folder.not_alone")
             continue
+        # Among other links, a file on the hub is an ordinary download.
+        is_model = is_alone and hub_links.is_hub_link(link, hub)
         try:
-            address, source = folder_links.resolve(link, "") if is_folder else (link, "")
+            address = folder_links.resolve(link, hub)[0] if is_folder or is_model else link
             validate_links([address, *entry.urls[1:]], None)
         except InvalidInput as error:
             invalid.setdefault(entry.line, translate(error.message))
@@ -50,8 +53,8 @@ def check_text(text: str) -> dict[str, Any]:
             continue
         links += 1
         if is_alone:
-            kinds = {"is_folder": is_folder, "may_be_folder": folder_links.may_be_folder(link)}
-            only_link = {"url": link, "is_model": source == hub_links.SOURCE, **kinds}
+            kinds = {"is_folder": is_folder, "may_be_folder": is_model or folder_links.may_be_folder(link)}
+            only_link = {"url": link, "is_model": is_model, **kinds}
     first = sorted(invalid.items())[:MAX_LISTED]
     listed = [{"line": line, "text": lines[line - 1].strip()[:200], "reason": reason} for line, reason in first]
     return {"links": links, "magnets": magnets, "invalid": len(invalid), "lines": listed, "only_link": only_link}

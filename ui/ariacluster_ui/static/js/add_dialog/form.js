@@ -4,7 +4,7 @@ import { Icon, format, onMessage, queryParams, setQuery, state, t, url } from "a
 import { FolderPreview } from "ariacluster/add_dialog/folder.js";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 
-const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp|hf|s3):\/\/|magnet:[?%])/i;
+const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp|hf|s3):\/\/|magnet:[?%]|(?:huggingface|hf)\.co\/)/i;
 const LIST_FILE = /\.(txt|list)$/i;
 const DOCUMENT_FILE = /\.(torrent|metalink|meta4)$/i;
 const MAX_FILES = 20;
