@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import FailureKind, Result, SyncSchedule, Task, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, GroupSpec, Result, SyncSchedule, Task, TaskSpec, TaskState
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.resources import SyncScheduleResource
@@ -19,6 +19,7 @@ from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Paus
 from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.passwords import create_lock
+from ariacluster_node.tasks.submit import patched_schedule
 from tests.support.fakes.lister import FakeLister, FakeListing
 from tests.support.fakes.site import ROOM, FakeSite, SiteNode, until
 
@@ -272,3 +273,8 @@ async def test_invalid_schedules_are_refused(home: Home) -> None:
         await home.node.task_actions.edit(single.id, TaskPatch(sync_every=DAY))
     with pytest.raises(InvalidInput, match="not synced at an interval"):
         await home.node.task_actions.edit(single.id, TaskPatch(sync_replaces=True))
+
+
+def test_download_of_the_mirror_gets_no_schedule() -> None:
+    with pytest.raises(InvalidInput, match="stays at its commit"):
+        patched_schedule(TaskSpec(urls=(LINK,), group=GroupSpec(is_mirrored=True)), TaskPatch(sync_every=DAY))
