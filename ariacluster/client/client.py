@@ -29,7 +29,7 @@ from ariacluster.protocol.access import (
     TokenRequest,
     TokenResource,
 )
-from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
 from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import (
@@ -224,6 +224,11 @@ class NodeClient:
     async def add_group(self, request: GroupCreate) -> GroupResult:
         """Add a group, or synchronize it if it exists. Raises `ListingFailed` and `NotEnoughSpace`."""
         return await self._patient().send("POST", routes.GROUPS, request, GroupResult)
+
+    async def hub(self, requested: str = "") -> str:
+        """Return the server that the node asks for a model if a request has this `hub`. It ignores the cluster's own mirror."""
+        response = await self._transport.call("GET", routes.GROUPS_HUB, query=_query(hub=requested))
+        return self._transport.decode(response, HubResource).address
 
     async def sync_group(self, group_id: str, request: SyncRequest) -> GroupResult:
         """List the group's folder again and download its new files. Raises like `add_group`."""

@@ -159,6 +159,16 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             needs_owner=True,
         ),
     ] = ""
+    hf_token: Annotated[
+        str,
+        Setting(
+            "token of Hugging Face with which the mirror of a locked cluster gets gated models; unlocking deletes it",
+            "text",
+            is_sensitive=True,
+            needs_owner=True,
+        ),
+    ] = ""
+    """It is stored encrypted, and shown as `***`."""
     keep_finished: Annotated[
         int,
         Setting(

@@ -42,6 +42,12 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """The seconds between two later syncs, which have this `replace`. 0 turns them off, and null changes nothing."""
 
 
+class HubResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The server from which a new group gets its model."""
+
+    address: str
+
+
 class SyncRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `POST /groups/{id}/sync`. `replace`: download changed files again. `dry_run`: only report the changes.
     `force`: add files that don't fit. `exclude`: patterns for files that the group no longer needs; none is deleted. A list of

@@ -1,5 +1,6 @@
 """Read and change the cluster settings."""
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 from urllib.parse import urlsplit
@@ -37,6 +38,9 @@ from ariacluster_node.state.traffic_usage import parse_caps
 from ariacluster_node.system.clock import Clock
 
 DEFAULTS = ClusterSettings()
+
+HIDDEN = "***"
+"""Users see this in place of `hf_token`. A patch with this value keeps the token."""
 
 MAX_SETTINGS_BYTES = 31 * 1024
 """The settings must fit into one log entry, also when clusters merge."""
@@ -96,13 +100,25 @@ class SettingsService:
             if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
-            if changed.hf_endpoint != current.hf_endpoint and self._hub_choice.is_own_mirror(changed.hf_endpoint):
-                raise InvalidInput("input.own_mirror", address=changed.hf_endpoint, field="hf_endpoint")
+            self._check_hub(changed, patch)
             named = [name for name in patch.__struct_fields__ if getattr(patch, name) is not msgspec.UNSET]
             return self._update(changed, named)
 
         await self._replica.change_current(command)
         return self.show()
+
+    def _check_hub(self, changed: ClusterSettings, patch: SettingsPatch) -> None:
+        state = self._replica.state
+        has_new_token = bool(patch.hf_token) and patch.hf_token != HIDDEN
+        if has_new_token and not state.lock:
+            raise InvalidInput("input.hub_token_needs_lock", field="hf_token")
+        if changed.hf_endpoint == state.settings.hf_endpoint:
+            return
+        if self._hub_choice.is_own_mirror(changed.hf_endpoint):
+            raise InvalidInput("input.own_mirror", address=changed.hf_endpoint, field="hf_endpoint")
+        # Only somebody who knows the token may send it to another server.
+        if changed.hf_token and not has_new_token:
+            raise InvalidInput("input.hub_token_for_old_server", field="hf_token")
 
     def _update(self, changed: ClusterSettings, named: Collection[str] = ()) -> UpdateSettings | None:
         """Return the command for a change. An owner who sets one of the `named` settings to its current value adopts it."""
@@ -127,6 +143,7 @@ def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> 
     return msgspec.structs.replace(
         settings,
         notify=" ".join(redact_target(target, credentials) for target in settings.notify_targets),
+        hf_token=HIDDEN if settings.hf_token else "",
         rpc_options={name: display_option(name, value) for name, value in settings.rpc_options.items()},
     )
 
@@ -149,6 +166,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "time_zone": _time_zone,
         "path_aliases": _path_aliases,
         "hf_endpoint": lambda address: validate_hub(address, "hf_endpoint"),
+        "hf_token": lambda text: _hub_token(text, settings.hf_token, credentials),
         "notify": lambda text: _notify(text, settings.notify_targets, credentials),
         "notify_on": _notify_on,
         "origin_limits": lambda limits: _merged(settings.origin_limits, limits),
@@ -211,6 +229,15 @@ def _time_zone(name: str) -> str:
     if name and find_zone(name) is None:
         raise InvalidInput("input.time_zone", text=name, field="time_zone")
     return name
+
+
+def _hub_token(text: str, known: str, credentials: CredentialStore) -> str:
+    if text == HIDDEN:
+        return known
+    # A line break would add a header, and `***` in the text means that a form's old value was edited.
+    if not re.fullmatch(r"[\w.~+/=-]*", text, re.ASCII):
+        raise InvalidInput("input.expected", expected="hf_…", field="hf_token")
+    return text and credentials.encrypt_secret(text)
 
 
 def _notify(text: str, known: list[str], credentials: CredentialStore) -> str:

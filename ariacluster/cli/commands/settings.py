@@ -136,7 +136,7 @@ async def set_(
 ) -> None:
     """Change settings for all nodes."""
     patch = _parse_patch(pairs)
-    async with invocation.client() as client:
+    async with invocation.client(sends_password=bool(patch.hf_token)) as client:
         invocation.output.arguments |= {key: key for key in SETTINGS}
         if patch.deliver_to == HERE:
             patch = msgspec.structs.replace(patch, deliver_to=await node_on_this_machine(client, "deliver_to"))

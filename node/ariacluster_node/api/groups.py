@@ -4,16 +4,18 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, Duplicate, ListingFailed, NotAFolder, NotEnoughSpace, TooManyTasks
+from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import has_owner_header
-from ariacluster_node.api.request_parsing import parse_batch, parse_body
-from ariacluster_node.api.responses import json_response
-from ariacluster_node.api.route_declarations import Routes
-from ariacluster_node.api.services import write_services
+from ariacluster_node.api.request_parsing import check_query, parse_batch, parse_body
+from ariacluster_node.api.responses import json_response, read_response
+from ariacluster_node.api.route_declarations import TEXT, Parameter, Routes
+from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.api.tasks import MAX_BATCH_BYTES
 from ariacluster_node.groups.service import Groups
 
@@ -72,9 +74,30 @@ async def sync_group(request: web.Request) -> web.Response:
         return json_response(await groups.sync(request.match_info["id"], body))
 
 
+@routes.operation(
+    "get",
+    paths.GROUPS_HUB,
+    "Get the server that is asked for models",
+    HubResource,
+    parameters=(Parameter("hub", "The server that a request names. The cluster's own mirror is ignored.", TEXT),),
+    scope="downloads",
+)
+async def show_hub(request: web.Request) -> web.Response:
+    check_query(request, "hub", "fresh")
+    services = await read_services(request)
+    return read_response(
+        services, HubResource(address=services.groups.hub_choice.address(request.query.get("hub", "")))
+    )
+
+
 async def _parse_create(request: web.Request) -> GroupCreate:
     async with parse_batch(request, GroupCreate, max_bytes=MAX_BATCH_BYTES) as body:
-        return body
+        if not is_hub_link((body.url or "").strip(), body.hub):
+            return body
+        # Users of a locked cluster's mirror have its token in `HF_TOKEN`. No hub may get that.
+        is_credential = request.app[SERVICES].authenticator.is_credential
+        headers = [line for line in body.defaults.headers if not is_credential(line.strip().rpartition(" ")[2])]
+        return replace(body, defaults=replace(body.defaults, headers=headers))
 
 
 @asynccontextmanager

@@ -9,6 +9,7 @@ from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of, is_this_machine
 from ariacluster.protocol.host_check import KnownHosts, strip_port
 from ariacluster.protocol.routes import HUB_MIRROR
+from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 
@@ -33,8 +34,12 @@ class HubChoice:
         return DEFAULT_HUB
 
     def mirror_headers(self) -> tuple[str, ...]:
-        """Return the headers with which the mirror asks `address()`."""
-        return ()
+        """Return the headers with which the mirror asks `address()`: the setting `hf_token`, if it may be used."""
+        state = self.replica.state
+        # A stranger may have named his own server while the cluster was open, on a node that was removed since.
+        if not (state.lock and state.settings.hf_token) or "hf_endpoint" in unowned_settings(state):
+            return ()
+        return (f"Authorization: Bearer {self.credentials.decrypt_secret(state.settings.hf_token)}",)
 
     def is_own_mirror(self, address: str) -> bool:
         """Return whether the address is that of a member's mirror. Nothing is looked up, so the member may be offline."""

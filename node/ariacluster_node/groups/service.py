@@ -296,7 +296,8 @@ class Groups:
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))
         path_patterns.check(group)
         spec = self.credentials.decrypt(self.submissions.validate(replace(defaults, url=link, out=request.name)))
-        named_servers = [request.url.strip(), request.hub.strip() or DEFAULT_HUB]
+        named_hub = "" if self.hub_choice.is_own_mirror(request.hub) else request.hub.strip()
+        named_servers = [request.url.strip(), named_hub or DEFAULT_HUB]
         if source == SOURCE and has_server_secrets(spec) and not is_trusted(link, named_servers):
             raise InvalidInput("group.token_for_mirror", mirror=hub, hub=DEFAULT_HUB, field="hub")
         return replace(spec, group=group)

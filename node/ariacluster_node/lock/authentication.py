@@ -132,6 +132,11 @@ class Authenticator:
                 return Principal(token.scope, digest, token_name=token.name)
         return Principal("admin", lock.login_digest) if self._is_session(secret, lock) else STRANGER
 
+    def is_credential(self, secret: str) -> bool:
+        """Return whether the text is a valid token or session of this cluster."""
+        sender = self.identify(secret)
+        return sender.scope is not None and sender.credential != ANONYMOUS
+
     def check_again(self) -> None:
         """Raise `Unauthorized` if the current request's credential has ended while it waited."""
         if not accepts(self.lock, CREDENTIAL.get()):

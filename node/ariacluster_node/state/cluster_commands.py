@@ -126,6 +126,8 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
     elif command.expected_notify is not None and not state.lock:
         # An older log must still lead to the state that it had when it was written.
         state.settings = msgspec.structs.replace(state.settings, rpc_options={})
+    if command.lock is None and state.settings.hf_token:  # Anybody could join now, and decrypt it.
+        _update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
     _note_lock_change(state, state.lock, command.lock)
     if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
         state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
@@ -336,6 +338,10 @@ def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> 
 def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
+    if not state.lock and command.settings.hf_token not in ("", state.settings.hf_token):
+        return Refusal(
+            "conflict", "input.hub_token_needs_lock"
+        )  # The cluster was unlocked since the request was checked.
     before, after = sensitive_values(state.settings), sensitive_values(command.settings)
     unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
     state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
@@ -345,7 +351,16 @@ def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> 
         known = {} if "notify_on" in changed else state.notified
         state.notified = {target: known.get(target, state.history.seq) for target in state.settings.notify_targets}
         state.note(Kind.SETTINGS_CHANGED, detail=", ".join(changed))
+        if "hf_token" in changed and not state.settings.hf_token:
+            _delete_copies_of_hub_token(state)
     return None
+
+
+def _delete_copies_of_hub_token(state: ClusterState) -> None:
+    """The mirror's downloads have the token in their headers, and would go on using it."""
+    for task in [state.tasks[task_id] for task_id in state.groups]:
+        if task.is_mirrored and task.spec.headers:
+            state.put(msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, headers=())))
 
 
 def _record_usage(state: ClusterState, command: RecordUsage, _at: int) -> Outcome:

@@ -59,15 +59,22 @@ class CredentialStore:
         """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
         return credential_detection.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))
 
+    def encrypt_secret(self, secret: str) -> str:
+        return _encrypt_secret(self._own_key(), secret)
+
+    def decrypt_secret(self, secret: str) -> str:
+        """Raises `InvalidInput` if the secret was encrypted for another cluster."""
+        return _decrypt_secret(self._own_key(), secret)
+
     def encrypt_url(self, url: str) -> str:
         """Encrypt all of a URL but its scheme."""
         scheme, _, rest = url.partition("://")
-        return f"{scheme}://{_encrypt_secret(self._own_key(), rest)}"
+        return f"{scheme}://{self.encrypt_secret(rest)}"
 
     def decrypt_url(self, url: str) -> str:
         """Reverse `encrypt_url`. Raises `InvalidInput` if that fails."""
         scheme, _, rest = url.partition("://")
-        return f"{scheme}://{_decrypt_secret(self._own_key(), rest)}"
+        return f"{scheme}://{self.decrypt_secret(rest)}"
 
     def reencrypt(self, snapshot: Snapshot, old: bytes, new: bytes) -> Snapshot:
         """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
@@ -77,9 +84,12 @@ class CredentialStore:
         notify = " ".join(f"{scheme}://{_reencrypt_secret(old, new, secret)}" for scheme, _, secret in targets)
         defaults = TaskSpec(urls=(), options=snapshot.settings.rpc_options)
         defaults = credential_detection.map_secrets(defaults, lambda secret: _reencrypt_secret(old, new, secret))
+        token = snapshot.settings.hf_token and _reencrypt_secret(old, new, snapshot.settings.hf_token)
         return msgspec.structs.replace(
             snapshot,
-            settings=msgspec.structs.replace(snapshot.settings, notify=notify, rpc_options=defaults.options),
+            settings=msgspec.structs.replace(
+                snapshot.settings, notify=notify, hf_token=token, rpc_options=defaults.options
+            ),
             tasks={task_id: reencrypt_task(task, old, new) for task_id, task in snapshot.tasks.items()},
         )
 

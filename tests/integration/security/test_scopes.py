@@ -45,7 +45,7 @@ DOWNLOADS = PUBLIC | {
     "GET /tasks/{id}/files", "GET /tasks/{id}/files/{index}", "GET /tasks/{id}/archive", "POST /tasks/{id}/copy",
     "POST /tasks/{id}/share", "DELETE /tasks/{id}/share", "POST /tasks/{id}/move", "POST /tasks/{id}/relink",
     "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
-    "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",
+    "GET /groups/hub", "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",
 }  # fmt: skip
 OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock", "POST /login/links"}
 

@@ -3,17 +3,26 @@
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any, NoReturn
 
+import msgspec
 import pytest
 
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.hub_links import DEFAULT_HUB
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
+from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
 from ariacluster.domain.member import Member
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster.protocol import host_check
-from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_node.state.commands import Register
-from ariacluster_node.state.replica import IS_TRUSTED
+from ariacluster.protocol.groups import GroupCreate
+from ariacluster.protocol.requests import SettingsPatch, TaskCreate
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.commands import Register, SetLock, Submit, Unregister, UpdateSettings
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.system.passwords import create_lock
 from tests.support.fakes.served_site import ServedApi, served_site
+from tests.support.fakes.site import until
 
 pytestmark = pytest.mark.medium
 
@@ -29,6 +38,9 @@ NAS = Member(
 
 OWN, MIRROR = "http://nas:8123/hf", "https://mirror.example"
 
+TOKEN = "hf_s3cret"
+HEADERS = (f"Authorization: Bearer {TOKEN}",)
+
 
 @pytest.fixture
 async def api() -> AsyncIterator[ServedApi]:
@@ -37,12 +49,20 @@ async def api() -> AsyncIterator[ServedApi]:
         yield site.apis["alpha"]
 
 
-async def change(api: ServedApi, **settings: str | None) -> None:
-    trusted = IS_TRUSTED.set(True)
-    try:
-        await api.node.services.settings.change(SettingsPatch(**settings))
-    finally:
-        IS_TRUSTED.reset(trusted)
+@pytest.fixture
+async def owner(api: ServedApi) -> AsyncIterator[NodeClient]:
+    async with NodeClient(api.url, token=api.node.services.owner_token) as owner:
+        yield owner
+
+
+async def set_lock(api: ServedApi) -> None:
+    """Lock the cluster without waiting for the member that is offline."""
+    await api.node.replica.change(SetLock(create_lock(None), api.node.replica.state.access_version))
+    await until(lambda: api.node.services.authenticator.lock is not None)
+
+
+async def change(client: NodeClient, **settings: Any) -> ClusterSettings:
+    return await client.update_settings(SettingsPatch(**settings))
 
 
 async def test_only_the_own_mirror_is_ignored(api: ServedApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,14 +79,90 @@ async def test_only_the_own_mirror_is_ignored(api: ServedApi, tmp_path: Path, mo
     assert [address for address in others if choice.address(address) != address] == []
 
 
-async def test_request_comes_before_setting_and_environment(api: ServedApi) -> None:
+async def test_request_comes_before_setting_and_environment(api: ServedApi, owner: NodeClient) -> None:
     choice = replace(api.node.services.groups.hub_choice, default_hub="http://default.example/")
     assert replace(choice, default_hub=OWN).address() == DEFAULT_HUB
     assert choice.address(OWN) == "http://default.example"
-    await change(api, hf_endpoint=MIRROR)
-    assert (choice.address(OWN), choice.address("http://named.example")) == (MIRROR, "http://named.example")
+    await change(owner, hf_endpoint=MIRROR)
+    assert (await owner.hub(OWN), await owner.hub("http://named.example")) == (MIRROR, "http://named.example")
 
 
-async def test_own_mirror_is_refused_as_setting(api: ServedApi) -> None:
+async def test_own_mirror_is_refused_as_setting(owner: NodeClient) -> None:
     with pytest.raises(InvalidInput, match="own mirror"):
-        await change(api, hf_endpoint=OWN)
+        await change(owner, hf_endpoint=OWN)
+
+
+async def test_open_cluster_stores_no_token(api: ServedApi, owner: NodeClient) -> None:
+    async with NodeClient(api.url) as stranger:
+        for client in (stranger, owner):
+            with pytest.raises(InvalidInput, match="cluster lock"):
+                await change(client, hf_token=TOKEN)
+    with pytest.raises(Conflict, match="cluster lock"):
+        await api.node.replica.change(UpdateSettings(ClusterSettings(hf_token="checked while it was locked")))
+
+
+async def test_token_is_hidden_and_kept_until_the_cluster_is_unlocked(api: ServedApi, owner: NodeClient) -> None:
+    await set_lock(api)
+    replica, choice = api.node.replica, api.node.services.groups.hub_choice
+    assert (await change(owner, hf_token=TOKEN)).hf_token == "***" and choice.mirror_headers() == HEADERS
+    shown = msgspec.json.encode([await owner.settings(), await owner.lock_plan(), await owner.history()]).decode()
+    assert TOKEN not in shown and replica.state.settings.hf_token not in shown
+    assert TOKEN.encode() not in msgspec.msgpack.encode(snapshot.take(replica.state))
+    await change(owner, hf_token="***", hf_endpoint="", slots=3)
+    for wrong in (f"***{TOKEN}", f"{TOKEN}\r\nHost: thief"):
+        with pytest.raises(InvalidInput):
+            await change(owner, hf_token=wrong)
+    assert choice.mirror_headers() == HEADERS
+
+    moved = api.node.credentials.reencrypt(snapshot.take(replica.state), api.node._key() or b"", b"new key")
+    assert CredentialStore(lambda: b"new key").decrypt_secret(moved.settings.hf_token) == TOKEN
+
+    for task_id, is_mirrored in (("a" * 16, True), ("b" * 16, False)):
+        group = GroupSpec(source=SOURCE, is_mirrored=is_mirrored)
+        spec = TaskSpec(urls=(f"{DEFAULT_HUB}/org/{task_id}/tree/main",), out=task_id, headers=HEADERS, group=group)
+        await replica.change(Submit(task_id, api.node.credentials.encrypt(spec)))
+    await replica.change(SetLock(None, replica.state.access_version))
+    assert [task.is_mirrored for task in replica.state.tasks.values() if task.spec.headers] == [False]
+    assert (await owner.settings()).hf_token == "" and choice.mirror_headers() == ()
+
+
+async def test_other_server_gets_the_token_only_if_it_is_entered_again(api: ServedApi, owner: NodeClient) -> None:
+    await set_lock(api)
+    await change(owner, hf_token=TOKEN)
+    for kept in ("***", msgspec.UNSET):
+        with pytest.raises(InvalidInput, match="previous server"):
+            await change(owner, hf_endpoint=MIRROR, hf_token=kept)
+    await change(owner, hf_endpoint=MIRROR, hf_token=TOKEN)
+    assert api.node.services.groups.hub_choice.mirror_headers() == HEADERS
+    assert (await change(owner, hf_endpoint=None, hf_token=None)).hf_token == ""
+
+
+async def test_server_of_a_removed_node_gets_no_token(api: ServedApi, owner: NodeClient) -> None:
+    await api.node.replica.change(UpdateSettings(ClusterSettings(hf_endpoint=MIRROR), owners={"hf_endpoint": NAS.id}))
+    await set_lock(api)
+    await api.node.replica.change(Unregister(NAS.id))
+    await change(owner, hf_token=TOKEN)
+    assert api.node.services.groups.hub_choice.mirror_headers() == ()
+    await change(owner, hf_endpoint=MIRROR)
+    assert api.node.services.groups.hub_choice.mirror_headers() == HEADERS
+
+
+@pytest.mark.parametrize("is_cluster_token", [True, False])
+async def test_hub_gets_its_own_token_but_not_that_of_the_cluster(
+    api: ServedApi, owner: NodeClient, monkeypatch: pytest.MonkeyPatch, is_cluster_token: bool
+) -> None:
+    listed: list[TaskSpec] = []
+
+    async def list_files(spec: TaskSpec, **_: object) -> NoReturn:
+        listed.append(spec)
+        raise ListingFailed("The test needs only the request.")
+
+    monkeypatch.setattr(api.node.services.groups.lister, "list_files", list_files)
+    await set_lock(api)
+    await change(owner, hf_token="hf_only_for_the_mirror")
+    token = (await owner.create_token("laptop")).token if is_cluster_token else TOKEN
+    defaults = TaskCreate(headers=[f"Authorization: Bearer {token}"])
+    with pytest.raises(ListingFailed):
+        await owner.add_group(GroupCreate(url="hf://org/model", hub=OWN, defaults=defaults))
+    [spec] = listed
+    assert spec.urls[0].startswith(DEFAULT_HUB) and spec.headers == (() if is_cluster_token else HEADERS)

@@ -32,7 +32,7 @@ const ADVANCED = [
   { name: "limits", icon: "scale", fields: ["min_free", "origin_connections", "keep_finished"] },
   { name: "retries", icon: "rotate-ccw", fields: ["max_attempts", "retry_delay", "max_retry_delay", "stall_timeout"] },
   { name: "nodes", icon: "server", fields: ["delivery_rules", "slots", "node_timeout", "forget_after"] },
-  { name: "hub", icon: "server", fields: ["hf_endpoint"] },
+  { name: "hub", icon: "server", fields: ["hf_endpoint", "hf_token"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
 const EVENTS = ["task_completed", "task_failed", "node_lost", "node_problem"];
