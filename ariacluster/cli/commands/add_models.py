@@ -1,6 +1,7 @@
 """The part of `add` for Hugging Face: which links become groups, and which get the user's token."""
 
 import os
+import re
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -14,6 +15,10 @@ from ariacluster.domain.hub_links import HubFolder, is_file_link, is_hub_link, p
 from ariacluster.domain.task_validation import is_document
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.routes import HUB_MIRROR
+
+_CLUSTER_TOKEN = re.compile(r"[0-9a-f]{64}")
+"""The tokens of Hugging Face begin with `hf_`."""
 
 
 @dataclass(kw_only=True)
@@ -34,6 +39,8 @@ class HubLinks:
 
     async def read(self, client: NodeClient, links: list[str]) -> None:
         """Take note of all links of the command. Call it before `is_group` and `as_file`."""
+        if self._names_a_cluster and await client.hub(self.mirror) != self.mirror.strip().rstrip("/"):
+            self.mirror = ""  # The user has set it for other programs, and it leads to this very cluster.
         self._hub = self.mirror
         if not self._hub and any(map(_may_be_on_mirror, links)):
             with suppress(Forbidden):
@@ -65,7 +72,7 @@ class HubLinks:
         if any(line.lower().startswith("authorization:") for line in task.headers):
             return ""
         if is_hub_link(link, self.mirror):
-            return self.given_token or self.saved_token
+            return self.given_token or self._unless_for_cluster(self.saved_token)
         return self.token if is_hub_link(link, self._hub) else ""
 
     def with_token(self, link: str, task: TaskCreate) -> TaskCreate:
@@ -74,7 +81,16 @@ class HubLinks:
 
     @property
     def given_token(self) -> str:
-        return (self.token or os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")).strip()
+        token = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
+        return self.token.strip() or self._unless_for_cluster(token.strip())
+
+    @property
+    def _names_a_cluster(self) -> bool:
+        return split(self.mirror.strip().rstrip("/")).path == HUB_MIRROR
+
+    def _unless_for_cluster(self, token: str) -> str:
+        """Users of a locked cluster's mirror keep its token where `hf` looks for one. Only such a mirror may get it."""
+        return "" if _CLUSTER_TOKEN.fullmatch(token) and not self._names_a_cluster else token
 
 
 def _may_be_on_mirror(link: str) -> bool:

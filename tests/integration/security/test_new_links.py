@@ -1,6 +1,7 @@
 """A secret goes only to the links of the request that contained it, whatever a `downloads` token or a setting adds later."""
 
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -161,3 +162,31 @@ async def test_token_never_goes_to_a_mirror_that_only_the_settings_name(site: Si
             "admin", "POST /groups/preview", request | {"url": f"{mirror.site.url}/org/model", "name": "m"}
         )
         assert named["file_count"] == 1
+
+
+async def test_add_works_in_a_shell_that_uses_the_mirror_of_the_cluster(site: Site, tmp_path: Path) -> None:
+    address = site.cluster.nodes[0].address
+    environ = {
+        "HF_ENDPOINT": f"http://{address}/hf",
+        "HF_TOKEN": site.tokens["downloads"],
+        "HF_TOKEN_PATH": str(tmp_path / "token"),
+        "HF_HUB_DISABLE_IMPLICIT_TOKEN": "",
+    }
+    async with hub("org/shell", {"a": b"a", "b": b"b"}) as served:
+
+        async def add(*arguments: str) -> set[str | None]:
+            """Return the tokens that the hub has got."""
+            served.site.requests.clear()
+            ran = await ariacluster("add", "--watch", *arguments, url=address, environ=environ)
+            assert ran.code == 0, ran.err
+            return {request.headers.get("authorization") for request in served.site.requests}
+
+        await site.call("admin", "PATCH /settings", {"hf_endpoint": served.site.url, "hf_token": "hf_for_the_mirror"})
+        try:
+            assert await add("hf://org/shell") == {None}
+            (tmp_path / "token").write_text(TOKEN.removeprefix("Bearer "))
+            assert await add("hf://org/shell/b", "--hf-endpoint", served.site.url) == {TOKEN}
+        finally:
+            await site.call("admin", "PATCH /settings", {"hf_endpoint": None, "hf_token": None})
+    tasks = await site.call("admin", "GET /tasks")
+    assert sum(bool(task["secrets"]) for task in tasks if "org/shell" in task["url"]) == 1

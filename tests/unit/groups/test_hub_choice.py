@@ -8,6 +8,7 @@ from typing import Any, NoReturn
 import msgspec
 import pytest
 
+from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
@@ -166,3 +167,19 @@ async def test_hub_gets_its_own_token_but_not_that_of_the_cluster(
         await owner.add_group(GroupCreate(url="hf://org/model", hub=OWN, defaults=defaults))
     [spec] = listed
     assert spec.urls[0].startswith(DEFAULT_HUB) and spec.headers == (() if is_cluster_token else HEADERS)
+
+
+async def test_command_line_sends_a_cluster_token_only_to_another_cluster(
+    owner: NodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HF_TOKEN", token := "5e" * 32)
+    link, other = f"{DEFAULT_HUB}/org/model/resolve/main/a", "http://other:8123/hf"
+
+    async def download_with(mirror: str) -> TaskCreate:
+        links = HubLinks(mirror=mirror, token="")
+        await links.read(owner, [link])
+        return links.as_file(link, TaskCreate(url=link))
+
+    assert await download_with(OWN) == await download_with(DEFAULT_HUB) == TaskCreate(url=link)
+    expected = TaskCreate(url=link.replace(DEFAULT_HUB, other), headers=[f"Authorization: Bearer {token}"])
+    assert await download_with(other) == expected
