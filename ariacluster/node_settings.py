@@ -163,6 +163,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     on_arrival_timeout: Annotated[
         int, msgspec.Meta(ge=1, le=604_800), describe("Kill that command after this many seconds.")
     ] = 600
+    hf_cache: Annotated[
+        str,
+        describe(
+            "Link the models that this node keeps into the cache of Hugging Face, so that programs load them by name: on, "
+            "off, or the folder of that cache."
+        ),
+    ] = "off"
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"], describe("Lowest level to log: debug, info, warning or error.")
     ] = "info"
@@ -212,6 +219,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def download_folder(self) -> Path:
         return Path(self.dir or DEFAULT_DIR).expanduser().absolute()
 
+    @property
+    def hf_cache_folder(self) -> Path | None:
+        """The cache of Hugging Face in which this node links its models; None if it doesn't."""
+        if self.hf_cache in ("", "off") or self.witness:
+            return None
+        return usual_hf_cache() if self.hf_cache == "on" else Path(os.path.abspath(os.path.expanduser(self.hf_cache)))
+
     def for_other_programs(self) -> "Settings":
         """Return the settings without secrets, and with folders that are right for any user and working folder."""
         return msgspec.structs.replace(
@@ -260,6 +274,13 @@ def user_file(environment: Mapping[str, str] = os.environ) -> Path:
     """Return the place of the user's settings file (XDG Base Directory Specification)."""
     folder = environment.get("XDG_CONFIG_HOME") or Path(environment.get("HOME", "/"), ".config")
     return Path(folder, "ariacluster", "node.toml")
+
+
+def usual_hf_cache(environment: Mapping[str, str] = os.environ) -> Path:
+    """Return the cache that `hf` uses (huggingface.co/docs/huggingface_hub/package_reference/environment_variables)."""
+    home = environment.get("HF_HOME") or f"{environment.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    cache = environment.get("HF_HUB_CACHE") or environment.get("HUGGINGFACE_HUB_CACHE") or f"{home}/hub"
+    return Path(os.path.abspath(os.path.expandvars(os.path.expanduser(cache))))
 
 
 def default_file(environment: Mapping[str, str]) -> Path | None:
@@ -323,6 +344,10 @@ def _find_error(settings: Settings, file: Path) -> tuple[str, str] | None:
         return "cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores."
     if not settings.witness and (reason := _unsafe_download_folder(settings, file)):
         return "dir", reason
+    if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
+        return "hf_cache", "Use on, off, or a full path that starts with / or ~/."
+    if (cache := settings.hf_cache_folder) and cache.resolve().is_relative_to(settings.download_folder.resolve()):
+        return "hf_cache", f"A download could write any model into {cache}. Choose a place outside the download folder."
     if settings.only_joins and not (settings.join or settings.mdns):
         return "join_secret", "Add a password to create a locked cluster, or --join to find one."
     if len(settings.name) > 63 or not settings.name.isprintable():

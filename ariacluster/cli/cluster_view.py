@@ -122,6 +122,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("peak speed", Text(f"{units.format_size(node.peak_speed)}/s" if node.peak_speed else "")),
         ("disk", _disk(node)),
         ("downloads", Text(plain(node.download_folder))),
+        ("hf cache", Text(plain(node.hf_cache))),
         ("cpu", Text(units.format_percent(node.cpu_usage))),
         ("memory", Text(units.format_percent(node.memory_usage))),
         ("tags", Text(plain(format_pairs(node.tags)))),

@@ -25,6 +25,7 @@ SECTIONS: dict[str, dict[str, str | None]] = {
     "Downloads": {
         "on_arrival": "COMMAND",
         "on_arrival_timeout": "SECONDS",
+        "hf_cache": "on|off|FOLDER",
         "proxy": "URL",
         "ca_certificate": "FILE",
         "check_certificate": None,

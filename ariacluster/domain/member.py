@@ -110,6 +110,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     node_timeout: float = DEFAULT_NODE_TIMEOUT_S
     forget_after: float = DEFAULT_FORGET_AFTER_S
     """These two are its own settings, in seconds. They apply while it leads, unless the cluster sets them."""
+    hf_cache: str = ""
+    """The cache of Hugging Face in which it links its models, or empty."""
 
     @property
     def sleeps(self) -> bool:

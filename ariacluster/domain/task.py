@@ -217,6 +217,10 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
     """The mirror has added the group. It has the files of one commit that programs have asked for."""
     refs: tuple[str, ...] = ()
     """For a mirrored group: the branches and tags under which programs have asked for its commit."""
+    gone: tuple[int, ...] = ()
+    """The numbers of the files that stay in the folder, although `revision` no longer has them."""
+    is_mixed: bool = False
+    """Even without those, its files are not all those of `revision`."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE

@@ -134,6 +134,8 @@ class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that the request wants the files on, as in `deliver_to`. None for a sync."""
     new_keepers: list[str] = []
     """The names of the nodes that the request has added to the keepers of an existing group."""
+    suggests_hf_cache: bool = False
+    """It is the only model in the list, and no node has the setting `hf_cache`, with which programs would find it."""
     space_problem: str = ""
     space_problem_code: str = ""
     space_problem_values: Values = {}

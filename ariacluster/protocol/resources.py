@@ -548,6 +548,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     offline_reason: str = ""
     needed_for_majority: bool = False
     only_copies: OnlyCopiesResource | None = None
+    hf_cache: str = ""
+    """The cache of Hugging Face in which it links its models; empty if that is off."""
     node_timeout: float = 0.0
     forget_after: float = 0.0
     aliases: list[str] = []

@@ -269,6 +269,7 @@ class Node:
             folder_marker=self._storage.files.folder,
             # A path may have bytes that are not UTF-8, which the log can't store.
             download_folder="" if settings.witness else os.fsencode(settings.download_folder).decode(errors="replace"),
+            hf_cache=os.fsencode(settings.hf_cache_folder or "").decode(errors="replace"),
         )
 
     def _https_url(self, address: str) -> str:

@@ -71,6 +71,7 @@ from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.service import LockService
+from ariacluster_node.models.cache_keeper import CacheKeeper
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.mirror import Mirror
@@ -192,6 +193,7 @@ class Wiring:
             self.counters.run,
             incidents.run,
             arrivals.run,
+            self.cache_keeper.run,
             self.home_networks.run,
             self.attention.run,
             self.hub_catalog.run,
@@ -358,6 +360,9 @@ class Wiring:
         self.bandwidth = Bandwidth()
         self.listings = Listings(self.documents)
         adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
+        self.cache_keeper = CacheKeeper(
+            settings, replica, adapters.stored_files, self.listings, os.environ.get("HF_ENDPOINT", "")
+        )
         self.copy_keeper = CopyKeeper(
             replica,
             adapters.stored_files,
@@ -366,6 +371,7 @@ class Wiring:
             clock,
             settings.node_timeout,
             self.listings.page,
+            self.cache_keeper.before_report,
         )
         self.group_downloads = GroupDownloads(
             adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
@@ -385,6 +391,7 @@ class Wiring:
             self.relay_server,
             self.usage,
             self.reserve,
+            lambda: self.cache_keeper.problem,
         )
 
     def _create_api_services(self) -> None:

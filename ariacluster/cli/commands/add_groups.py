@@ -17,6 +17,7 @@ from ariacluster.domain import folder_links
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import is_hub_link
+from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
@@ -144,6 +145,8 @@ class GroupAdder:
             print_result(output, result.task)
         elif self.verbose and output.format == "ndjson":
             output.record(result.task)
+        if output.for_people and result.suggests_hf_cache:
+            output.say(to_text("hf_cache.hint"))
 
     async def _report_preview(self, client: NodeClient, request: GroupCreate, preview: GroupPreview) -> None:
         """Print the preview, and raise the error that adding it would."""

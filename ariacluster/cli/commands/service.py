@@ -91,6 +91,9 @@ async def install(
     file = service.settings_file if service.settings_file.exists() else None
     given = given_settings(options)
     changes = _with_absolute_paths((node_settings.read_file(config, given) if config else {}) | given)
+    if changes.get("hf_cache") == "on":
+        changes["hf_cache"] = _usual_hf_cache(service)
+    former_cache = _saved_hf_cache(file)
     if service.is_system:
         _check_visible(changes)
         saved = node_settings.read_file(file, changes) if file else {}
@@ -102,13 +105,15 @@ async def install(
             node_settings.update_file(service.settings_file, changes)
         if service.is_system:
             _prepare_system(service.settings_file, settings)
-        _write_unit(service, program, settings)
+        _write_unit(service, program, settings, former_cache)
     except OSError as error:
         raise StartFailed(f"Can't write {error.filename or 'the files of the service'}: {error.strerror}.") from None
     _start(service)
     say("The node is running.")
     if not settings.witness:
         say(f"Downloads: {settings.download_folder}")
+    if settings.hf_cache_folder:
+        say(f"Hugging Face cache: {settings.hf_cache_folder}")
     say(f"Settings: {service.settings_file}")
     if not service.is_system and not _lingers():
         say("It stops when you log out. To keep it running: sudo loginctl enable-linger $USER")
@@ -144,9 +149,30 @@ def _with_absolute_paths(values: dict[str, Any]) -> dict[str, Any]:
     return values | {key: os.path.abspath(os.path.expanduser(values[key])) for key in PATHS if values.get(key)}
 
 
+def _usual_hf_cache(service: Service) -> str:
+    """Return the value of `hf_cache` that means this user's cache in the service, which lacks this shell's environment."""
+    if service.is_system:
+        raise ConfigError(
+            "The system service can't use the cache in your home folder. Use --hf-cache /srv/huggingface, and set "
+            "HF_HUB_CACHE to that folder for your programs. Or run this without sudo to install your own service."
+        )
+    cache = node_settings.usual_hf_cache()
+    return "on" if cache == node_settings.usual_hf_cache({}) else str(cache)
+
+
+def _saved_hf_cache(file: Path | None) -> Path | None:
+    others = node_settings.FIELDS.keys() - {"hf_cache"}
+    with contextlib.suppress(ConfigError):  # The new settings may correct the file.
+        return Settings(**node_settings.read_file(file, others)).hf_cache_folder if file else None
+    return None
+
+
 def _check_visible(values: dict[str, Any]) -> None:
     """Raise `ConfigError` for a path that the system service can't see."""
-    for path in (Path(values[key]).resolve() for key in PATHS if values.get(key)):
+    paths = [Path(values[key]) for key in PATHS if values.get(key)]
+    if cache := Settings(hf_cache=values.get("hf_cache", "")).hf_cache_folder:
+        paths.append(cache)
+    for path in map(Path.resolve, paths):
         if any(map(path.is_relative_to, HIDDEN_FOLDERS)):
             raise ConfigError(
                 f"The system service can't use {path}, because it is in a home folder or a temporary one. Choose another "
@@ -163,14 +189,16 @@ def _prepare_system(settings_file: Path, settings: Settings) -> None:
         user = pwd.getpwnam(USER)
     os.chown(settings_file, 0, user.pw_gid)
     settings_file.chmod(0o640)
-    for folder, mode in ((settings.data_folder, 0o700), (settings.download_folder, 0o755)):
-        if not folder.exists():
+    folders = (settings.data_folder, 0o700), (settings.download_folder, 0o755), (settings.hf_cache_folder, 0o755)
+    for folder, mode in folders:
+        if folder and not folder.exists():
             folder.mkdir(mode, parents=True)
             with contextlib.suppress(PermissionError):  # a file system without owners
                 os.chown(folder, user.pw_uid, user.pw_gid)
 
 
-def _write_unit(service: Service, program: str, settings: Settings) -> None:
+def _write_unit(service: Service, program: str, settings: Settings, former_cache: Path | None) -> None:
+    """The node may also write to its `former_cache`, so that it can remove its links there."""
     paths = {
         UNIT_PROGRAM: program,
         SYSTEM_FOLDERS["dir"]: str(settings.download_folder),
@@ -178,7 +206,11 @@ def _write_unit(service: Service, program: str, settings: Settings) -> None:
     }
     template = resources.files("ariacluster.cli").joinpath("systemd", service.template).read_text()
     service.unit.parent.mkdir(parents=True, exist_ok=True)
-    service.unit.write_text(UNIT_PATHS.sub(lambda found: paths[found[0]].translate(UNIT_ESCAPES), template))
+    unit = UNIT_PATHS.sub(lambda found: paths[found[0]].translate(UNIT_ESCAPES), template)
+    for cache in dict.fromkeys(filter(None, (settings.hf_cache_folder, former_cache))):
+        writable = f'ReadWritePaths="-{str(cache).translate(UNIT_ESCAPES)}"'
+        unit = unit.replace("\nProtectSystem=", f"\n{writable}\nProtectSystem=")
+    service.unit.write_text(unit)
 
 
 def _start(service: Service) -> None:

@@ -395,10 +395,12 @@ class ClusterStatus:
             for node in online
             if node.problem
         ]
-        reports = ((node.name, self._node_status.view(node.id).report) for node in online)
-        problems += [
-            message("copy.undeleted", node=name, error=one.undeleted) for name, one in reports if one and one.undeleted
-        ]
+        for node in online:
+            report = self._node_status.view(node.id).report
+            if report and report.undeleted:
+                problems.append(message("copy.undeleted", node=node.name, error=report.undeleted))
+            if report and report.cache_problem:
+                problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
         min_free = self._replica.state.settings.min_free
         problems += [
             message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))

@@ -180,6 +180,10 @@ class Doctor:
             findings += self._evaluate(
                 this_machine.DOWNLOADS, lambda: this_machine.evaluate_downloads(downloads, own_id)
             )
+        if cache := await self._inspect(
+            this_machine.HF_CACHE, this_machine.inspect_hf_cache(settings.hf_cache_folder), None
+        ):
+            findings += self._evaluate(this_machine.HF_CACHE, lambda: this_machine.evaluate_hf_cache(cache))
         if aria2 is not None:
             findings += self._evaluate(this_machine.ARIA2, lambda: this_machine.evaluate_aria2(aria2))
         return findings

@@ -102,6 +102,7 @@ async def _run_version(path: Path) -> str:
 
 DATA = "data folder"
 DOWNLOADS = "downloads"
+HF_CACHE = "hf cache"
 
 LOW_SPACE = 5 * MIN_FREE
 """Warn below this number of free bytes. The node stops taking tasks at `MIN_FREE`."""
@@ -261,6 +262,15 @@ def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
             if node_id != own_id
         ),
     ]
+
+
+async def inspect_hf_cache(path: Path | None) -> Folder | None:
+    return await asyncio.to_thread(_inspect_folder, path) if path else None
+
+
+def evaluate_hf_cache(folder: Folder) -> list[Finding]:
+    unusable = _evaluate_folder(HF_CACHE, "Hugging Face cache", "--hf-cache", folder)
+    return [unusable or ok(HF_CACHE, f"Models are linked into {folder.path}.")]
 
 
 def _evaluate_folder(check: str, kind: str, option: str, folder: Folder) -> Finding | None:

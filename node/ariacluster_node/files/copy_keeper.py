@@ -22,6 +22,7 @@ from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.group_space import ReadPage
+from ariacluster_node.files.group_transfer import BeforeReport
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.state.commands import SetFolder
 from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
@@ -110,8 +111,9 @@ class CopyKeeper:
         clock: Clock,
         node_timeout: float,
         read_page: ReadPage,
+        before_report: BeforeReport | None = None,
     ) -> None:
-        self.work = CopyWork(replica, files, peers, bandwidth, read_page)
+        self.work = CopyWork(replica, files, peers, bandwidth, read_page, before_report)
         self.undeleted: dict[str, str] = {}
         self._replica = replica
         self._files = files

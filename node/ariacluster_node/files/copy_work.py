@@ -24,7 +24,7 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files, head_of
+from ariacluster_node.files.group_transfer import BeforeReport, TransferContext, delete_dropped_files, head_of
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
 from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
@@ -73,7 +73,13 @@ class CopyWork:
     """Its caller runs one piece of work per task at a time, except for `check` and `prove`. All raise `AriaClusterError`."""
 
     def __init__(
-        self, replica: Replica, files: StoredFiles, peers: PeerClient, bandwidth: Bandwidth, read_page: ReadPage
+        self,
+        replica: Replica,
+        files: StoredFiles,
+        peers: PeerClient,
+        bandwidth: Bandwidth,
+        read_page: ReadPage,
+        before_report: BeforeReport | None = None,
     ) -> None:
         self.transfers: dict[str, Transfer] = {}
         self._replica = replica
@@ -81,7 +87,7 @@ class CopyWork:
         self._peers = peers
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page)
+        self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page, before_report)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
         self._run_for: set[tuple[str, str, int]] = set()
@@ -174,6 +180,8 @@ class CopyWork:
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(unchanged_report(task, copy), error=copy.error):
             log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")
+            if task.listing and self.context.before_report:
+                await self.context.before_report(task, report.state is CopyState.STORED)
             await self._replica.propose([report])
 
     async def report_error(self, task_id: str, error: str) -> None:

@@ -47,6 +47,9 @@ T = TypeVar("T")
 MAX_SILENT_FILES = 3
 """If the senders fail to answer for this many files in a row, they are not asked for the others."""
 
+BeforeReport = Callable[[Task, bool], Awaitable[None]]
+"""Is awaited before the cluster hears of a change of a group's files here. The flag says that this folder has all of them."""
+
 
 class Offer(NamedTuple):
     """A file that other nodes have."""
@@ -76,6 +79,7 @@ class TransferContext:
     bandwidth: Bandwidth
     slots: asyncio.Semaphore
     read_page: ReadPage
+    before_report: BeforeReport | None = None
 
 
 class _FileSource(PeerSource):

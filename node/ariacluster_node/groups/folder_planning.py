@@ -24,6 +24,9 @@ from ariacluster_node.sources.walk import MAX_REASON_CHARS
 from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.tasks.listings import file_spec
 
+MAX_GONE_FILES = 500
+"""Their numbers must fit into the task. A folder with more counts as mixed."""
+
 
 class FolderPlanner:
     """Fills in one plan. `requested`: the patterns of the request; only these files are checked for changes."""
@@ -39,6 +42,10 @@ class FolderPlanner:
         self._is_known = bytearray()
         """For each number in the listing, whether the group has an entry with this path."""
         self._relinked_count = 0
+        self._number = 0
+        """That of the group's file that was planned last."""
+        self._gone: list[int] = []
+        self._is_mixed = False
         self._valid_folder: str | None = None
         self._probe_deadline = asyncio.get_running_loop().time() + LISTING_TIMEOUT_S
 
@@ -68,6 +75,9 @@ class FolderPlanner:
         if plan.changed.count and not plan.replaces and plan.known and (old := plan.known.spec.group):
             plan.group = replace(plan.group, revision=old.revision)
             plan.mixed_count = plan.new.count + self._relinked_count if old.revision else 0
+            plan.group = replace(plan.group, is_mixed=old.is_mixed or bool(plan.mixed_count))
+        elif plan.group.revision:
+            plan.group = replace(plan.group, gone=tuple(self._gone), is_mixed=self._is_mixed)
 
     def _skip(self, entry: SkippedEntry) -> None:
         """Count a skipped entry, unless the patterns want nothing of it anyway."""
@@ -81,6 +91,17 @@ class FolderPlanner:
         async for file, listed in in_turns(pairs):
             entry = self._updated(file, listed, differences.get(listed.path)) if listed else self._unlisted(file)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
+            self._compare_with_commit(entry, listed)
+
+    def _compare_with_commit(self, entry: Entry, listed: Entry | None) -> None:
+        """Note a file that the listed commit doesn't have in this version. Its link can't tell, because it never changes."""
+        self._number += 1
+        if entry.is_dropped:
+            return
+        if listed is None and len(self._gone) < MAX_GONE_FILES:
+            self._gone.append(self._number)
+        elif listed is None or (entry.checksum or entry.version) != (listed.checksum or listed.version):
+            self._is_mixed = True
 
     def _find(self, path: str) -> Entry | None:
         """Return the source's entry for a path that the group has, if it is still selected."""

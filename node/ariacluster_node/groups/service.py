@@ -122,8 +122,19 @@ class Groups:
         self._previews.pop(plan.listing_id, None)
         task = self.task_actions.show(plan.id)
         return GroupResult(
-            task=task, created=plan.known is None, target=plan.target, new_keepers=new_keepers, changes=plan.changes()
+            task=task,
+            created=plan.known is None,
+            target=plan.target,
+            new_keepers=new_keepers,
+            changes=plan.changes(),
+            suggests_hf_cache=self._suggests_hf_cache(plan),
         )
+
+    def _suggests_hf_cache(self, plan: Plan) -> bool:
+        state = self.replica.state
+        if plan.known or plan.group.source != SOURCE or any(member.hf_cache for member in state.members.values()):
+            return False
+        return all(_group_of(state.tasks[other].spec).source != SOURCE for other in state.groups if other != plan.id)
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
         """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""

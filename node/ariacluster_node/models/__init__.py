@@ -1,5 +1,9 @@
 """Put models and data sets where programs look for them.
 
+Entry point: `cache_keeper.py` for the cache of Hugging Face.
+
 Invariants:
 - A program runs what it finds under a name, so only the groups that `provenance.py` accepts stand for a repository.
+- A link follows its path, so it is removed before this node publishes anything else there.
+- In the cache, a node removes only links to its files and its own links, and replaces only refs.
 """

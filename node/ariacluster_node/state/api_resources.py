@@ -173,6 +173,7 @@ def node_resource(
         ui_port=member.ui_port,
         https_url=member.https_url if _HTTPS_URL.fullmatch(member.https_url) else "",
         download_folder=member.download_folder,
+        hf_cache=member.hf_cache,
         machine=member.machine,
         aliases=list(member.aliases),
         offline_reason=offline_reason(view),

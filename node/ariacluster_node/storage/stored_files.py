@@ -14,7 +14,7 @@ import os
 import posixpath
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from itertools import islice
 from math import inf
 from pathlib import Path, PurePosixPath
@@ -118,6 +118,10 @@ class StoredFiles:
     def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
         """Set `Manifests.fate_of`."""
         self._manifests.fate_of = fate_of
+
+    def guard_paths_with(self, vacating: Callable[[Path], AbstractContextManager[object]]) -> None:
+        """Set `Publisher.vacating`."""
+        self._publisher.vacating = vacating
 
     async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
         """Run the query in a thread."""

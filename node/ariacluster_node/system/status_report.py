@@ -69,6 +69,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """Bytes/s that relays bring for its downloads. They are part of the relays' `download_speed`, not of its own."""
     disk_reserved: int = 0
     """The part of `disk_free` that is reserved for its copies, and by other nodes on its machine."""
+    cache_problem: str = ""
+    """Why the node can't make or remove its links in the cache of Hugging Face, or empty."""
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

@@ -85,6 +85,7 @@ class GroupRun:
         self._listing = group.listing
         self._replica = context.replica
         self._files = context.files
+        self._before_report = context.before_report
         self._listings = listings
         self._peers = GroupPeers(context, listings, group)
         self._transfer = self._peers.transfer
@@ -181,6 +182,8 @@ class GroupRun:
                 break
         if self._listing.skipped.blocking_count:
             raise self._incomplete_listing()
+        if self._before_report:
+            await self._before_report(self._group, True)
         return Result(
             total_bytes=found.size,
             file_count=found.files,

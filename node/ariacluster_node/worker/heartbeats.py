@@ -175,7 +175,9 @@ class Heartbeats:
         relay: RelayServer,
         usage: UsageMeter,
         reserve: ReserveKeeper,
+        cache_problem: Callable[[], str],
     ) -> None:
+        self._cache_problem = cache_problem
         self._usage = usage
         self._reserve = reserve
         self._relay = relay
@@ -295,6 +297,7 @@ class Heartbeats:
             spares=self._worker.spares,
             copies=self._keeper.work.progress(),
             undeleted=next(iter(self._keeper.undeleted.values()), ""),
+            cache_problem=self._cache_problem(),
         )
         return self._with_time(report)
 

@@ -30,6 +30,9 @@ MAX_UNDO = 1000
 SETTINGS_TIMEOUT_S = 1.0
 """The user waits for the check of the links, which needs the settings only to recognize those of a mirror."""
 
+HINT_S = 20
+"""Enough to read a hint and to copy its command."""
+
 
 class AddDialog:
     """The dialog of one tab."""
@@ -149,6 +152,8 @@ class AddDialog:
             tone="ok",
             undo=(lambda: client.remove(result.task.id)) if result.created else None,
         )
+        if result.suggests_hf_cache:
+            self._layout.toast(t("hf_cache.hint"), seconds=HINT_S)
 
     def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
         rows = rejected_rows(rejected)

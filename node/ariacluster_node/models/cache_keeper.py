@@ -1,0 +1,327 @@
+"""Make the links in the cache of Hugging Face match the models that this node keeps.
+
+Level-triggered: a group is compared with its manifest anew whenever it changes, and every few seconds.
+"""
+
+import asyncio
+import errno
+import os
+import re
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
+from ariacluster.domain.file_names import split_path
+from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
+from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
+from ariacluster.domain.task import CopyState, GroupSpec, Task
+from ariacluster.node_settings import Settings
+from ariacluster_node.files.copy_keeper import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
+from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.models.provenance import genuine_repository
+from ariacluster_node.state.file_locations import folders_of
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.system.concurrency import WakeEvent, in_turns, run_all, until_next
+from ariacluster_node.tasks.listings import Listings
+
+log = structlog.get_logger()
+
+T = TypeVar("T")
+
+AUDIT_INTERVAL_S = 4.0
+"""Seconds between two rounds over the models. A round notices edited files, deleted links, and a cache that works again."""
+
+START_INTERVAL_S = 0.25
+"""The same until the node has its tasks."""
+
+IDLE_INTERVAL_S = 300.0
+
+_OID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+
+
+class _CacheFailed(Unavailable):
+    """The cache or the ledger can't be used."""
+
+
+class _Status(NamedTuple):
+    spec: GroupSpec | None
+    intact_files: int
+    working_links: int
+
+
+class CacheKeeper:
+    """Also runs while `hf_cache` is off, to remove the links of earlier runs. `default_hub`: the node's `HF_ENDPOINT`."""
+
+    def __init__(
+        self, settings: Settings, replica: Replica, files: StoredFiles, listings: Listings, default_hub: str
+    ) -> None:
+        self._cache = settings.hf_cache_folder
+        self._root = settings.download_folder
+        self._replica = replica
+        self._files = files
+        self._listings = listings
+        self._default_hub = default_hub
+        self._links = CacheLinks(settings.data_folder / "hf-cache.sqlite")
+        self._snapshots: dict[str, Snapshot] = {}
+        self._linked: dict[str, _Status] = {}
+        """By group: the status right after it was linked. It is not linked again until that changes."""
+        self._lacking: set[str] = set()
+        """The groups whose links somebody has just deleted."""
+        self._trust: object = None
+        self._problems: dict[str, str] = {}
+        """By group; that of the whole cache has an empty key."""
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._changed: set[str] = set()
+        self._wake = WakeEvent()
+        files.guard_paths_with(self._links.vacating)
+        if self._cache:
+            replica.watch(self._on_applied)
+
+    @property
+    def problem(self) -> str:
+        """Why links can't be made or removed; empty if they can."""
+        return next(iter(self._problems.values()), "")
+
+    async def run(self) -> None:
+        """Run until cancelled, or until no link is left of a cache that was turned off."""
+        try:
+            await (run_all(self._audit(), self._follow_changes()) if self._cache else self._audit())
+        finally:
+            await self._on_disk(self._links.close)
+
+    async def before_report(self, group: Task, is_whole: bool) -> None:
+        """Update a group's links before the cluster hears of its files, so that a program finds it once it is completed."""
+        current = self._replica.state.tasks.get(group.id)
+        if self._cache and current and _is_from_hub(current):
+            await self._update(group.id, current.spec.group == group.spec.group and is_whole)
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        state = self._replica.state
+        trust = state.access_version, state.settings.hf_endpoint
+        if trust != self._trust or applied is None or applied.members_changed:
+            self._trust = trust
+            self._changed |= self._snapshots.keys()
+        for before, after in applied.changes if applied else ():
+            if before is None or not _is_from_hub(before):
+                continue
+            if after is None or (after.spec, after.copies) != (before.spec, before.copies):
+                self._changed.add(before.id)
+        if self._changed:
+            self._wake()
+
+    async def _follow_changes(self) -> None:
+        while True:
+            await self._wake.wait(IDLE_INTERVAL_S)
+            while self._changed:
+                await self._update(self._changed.pop())
+
+    async def _audit(self) -> None:
+        self._snapshots = await self._on_disk(self._links.snapshots) | self._snapshots
+        is_first_round = True
+        while self._cache or self._snapshots:
+            await self._check_cache()
+            is_ready = self._replica.has_own_tasks
+            for task_id, group in self._audited().items():
+                await self._update(task_id)
+                if group.listing and not is_first_round:
+                    await asyncio.sleep(1 / AUDITED_TASKS_PER_S + group.listing.file_count / AUDITED_FILES_PER_S)
+            is_first_round = is_first_round and not is_ready
+            await asyncio.sleep(until_next(START_INTERVAL_S if is_first_round else AUDIT_INTERVAL_S))
+
+    def _audited(self) -> dict[str, Task]:
+        state = self._replica.state
+        groups = (state.tasks[task_id] for task_id in state.groups)
+        kept = {group.id: group for group in groups if _is_from_hub(group) and group.copy_in(self._files.folder)}
+        return {task_id: snapshot.group for task_id, snapshot in self._snapshots.items()} | kept
+
+    async def _check_cache(self) -> None:
+        try:
+            if self._cache:
+                await self._on_disk(_prepare, self._cache)
+        except _CacheFailed as error:
+            self._problems[""] = error.message
+        else:
+            self._problems.pop("", None)
+
+    async def _update(self, task_id: str, is_whole: bool = False) -> None:
+        """Never raises: the next round tries again, and the download must not fail for its links."""
+        if not self._replica.has_own_tasks:
+            return
+        try:
+            async with self._locks.setdefault(task_id, asyncio.Lock()):
+                await self._reconcile(task_id, is_whole)
+        except _CacheFailed as error:
+            self._problems[task_id] = error.message
+        except AriaClusterError as error:  # The files or the listing are out of reach.
+            log.debug("links postponed", task=task_id, reason=error.detail)
+        except Exception:
+            log.exception("work for a task failed", task=task_id, work="hf_cache")
+        else:
+            self._problems.pop(task_id, None)
+
+    async def _reconcile(self, task_id: str, is_whole: bool) -> None:
+        old, listed = self._snapshots.get(task_id), self._replica.state.tasks.get(task_id)
+        group = listed or (old.group if old else None)
+        repository = self._repository_of(group) if group else None
+        if group is None or repository is None:
+            self._linked.pop(task_id, None)
+            await self._remove(task_id)
+            return
+        if old and self._is_outdated(old, group):
+            await self._remove(task_id)
+        copy = group.copy_in(self._files.folder)
+        if is_whole or (listed and group.result and copy and copy.state is CopyState.STORED):
+            status = await self._remove_faulty(group)
+            if is_whole or self._needs_links(task_id, status):
+                self._linked[task_id] = status._replace(working_links=await self._link(group, repository))
+        elif old:
+            await self._remove_faulty(group)
+
+    def _needs_links(self, task_id: str, status: _Status) -> bool:
+        """Deleted links come back only in the second round, so that `hf cache rm` can finish."""
+        linked = self._linked.get(task_id)
+        lacks_links = linked is not None and linked.spec == status.spec and status.working_links < linked.working_links
+        if lacks_links and task_id not in self._lacking:
+            self._lacking.add(task_id)
+            return False
+        self._lacking.discard(task_id)
+        return status != linked
+
+    def _repository_of(self, group: Task) -> HubFolder | None:
+        """Return what the group stands for, if this node may have links to its files."""
+        copy = group.copy_in(self._files.folder)
+        is_deleted = self._replica.state.removed_ids.get(group.id)
+        if self._cache is None or copy is None or copy.surplus or is_deleted:
+            return None
+        repository = genuine_repository(group, self._replica.state, self._default_hub)
+        # In the cache, `--` stands for the slash, so such a name would be that of another repository.
+        return repository if repository and "--" not in repository.id else None
+
+    def _is_outdated(self, old: Snapshot, group: Task) -> bool:
+        """Return whether the links are in a former cache, or another node of this folder may replace their files unseen."""
+        if Path(old.repository).parent != self._cache:
+            return True
+        folder = folders_of(self._replica.state.members).get(self._files.folder)
+        is_shared = folder is not None and len(folder.members) > 1
+        return is_shared and _replaced_at(group) > _replaced_at(old.group)
+
+    async def _remove_faulty(self, group: Task) -> _Status:
+        """Remove the links of the files that are changed, replaced or gone."""
+        intact_files = working_links = 0
+        for numbers in await self._files.pages(group.id):
+            files = await self._intact_files(group.id, numbers)
+            intact_files += len(files)
+            working_links += await self._on_disk(self._links.remove, group.id, numbers, partial(self._leads_to, files))
+        await self._tidy(group.id)
+        return _Status(group.spec.group, intact_files, working_links)
+
+    def _leads_to(self, files: dict[int, ManifestFile], link: Link) -> bool:
+        file = files.get(link.number)
+        return file is not None and file.changed_at == link.changed_at and f"{self._root}/{file.path}" == link.file
+
+    async def _intact_files(self, task_id: str, numbers: range) -> dict[int, ManifestFile]:
+        """Raises `Unavailable` if their disk is away. Their links stay then."""
+        files, faults, _ = await self._files.check(task_id, numbers=numbers)
+        if away := next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None):
+            raise away
+        return {number: file for number, file in files.items() if number not in faults and not file.is_doubted}
+
+    async def _link(self, group: Task, repository: HubFolder) -> int:
+        """Link the intact files, and return their number. The links of a former commit go once the ref has left it."""
+        spec = group.spec.group
+        assert spec is not None
+        assert self._cache is not None
+        if spec.is_mixed or not _OID.fullmatch(spec.revision):
+            return 0
+        folder = self._cache / f"{repository.kind}--{repository.id.replace('/', '--')}"
+        snapshot = Snapshot(
+            group=group, repository=str(folder), commit=spec.revision, ref=_ref_of(repository.revision, spec.revision)
+        )
+        self._snapshots[group.id] = snapshot
+        count = 0
+        for index in range(len(spec.listing.pages)):
+            entries = await self._listings.page(spec.listing, index)
+            links = []
+            async for number, file in in_turns((await self._intact_files(group.id, numbers_of_page(index))).items()):
+                entry = entries.get(number)
+                if entry is None or entry.is_dropped or number in spec.gone or not file.is_for(entry):
+                    continue
+                if (path := _path_of(entry, repository)) and (oid := _oid_of(entry)):
+                    paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{self._root}/{file.path}"
+                    links.append((Link(group.id, number, file.changed_at, str(folder), *paths), file.fingerprint))
+            await self._on_disk(self._links.add, snapshot, links)
+            count += len(links)
+        await self._on_disk(self._links.write_refs, snapshot.repository)
+        await self._remove(group.id, lambda link: link.pointer.startswith(f"{snapshot.folder}/"))
+        return count
+
+    async def _remove(self, task_id: str, stays: Callable[[Link], bool] = lambda _link: False) -> None:
+        if task_id in self._snapshots:
+            last = await self._on_disk(self._links.last_number, task_id)
+            for first in range(1, last + 1, PAGE_ENTRIES):
+                await self._on_disk(self._links.remove, task_id, range(first, first + PAGE_ENTRIES), stays)
+            await self._tidy(task_id)
+
+    async def _tidy(self, task_id: str) -> None:
+        if not await self._on_disk(self._links.tidy, task_id):
+            self._snapshots.pop(task_id, None)
+
+    async def _on_disk(self, work: Callable[..., T], *arguments: object) -> T:
+        try:
+            return await in_thread("storage.cannot_write", work, *arguments)
+        except Unavailable as error:
+            raise _CacheFailed(error.message) from None
+
+
+def _prepare(cache: Path) -> None:
+    """Create the cache, and check that this user may write to it. Blocking."""
+    cache.mkdir(parents=True, exist_ok=True)
+    if not os.access(cache, os.W_OK | os.X_OK):
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(cache))
+
+
+def _is_from_hub(task: Task) -> bool:
+    return task.spec.group is not None and task.spec.group.source == SOURCE
+
+
+def _replaced_at(group: Task) -> int:
+    return group.listing.replaced_at if group.listing else 0
+
+
+def _ref_of(revision: str, commit: str) -> str:
+    """Return the revision of a link if it is a branch or tag, and not the commit or its abbreviation."""
+    is_commit = len(revision) >= 4 and commit.startswith(revision.lower())
+    return "" if is_commit or not _is_safe(revision) else revision
+
+
+def _path_of(entry: Entry, repository: HubFolder) -> str:
+    """Return the path of a file in its repository; empty if it is not from there."""
+    try:
+        file = parse_address(entry.url, repository.hub)
+    except InvalidInput:
+        return ""
+    is_from_there = (file.hub, file.kind, file.id) == (repository.hub, repository.kind, repository.id)
+    return file.path if is_from_there and _is_safe(file.path) else ""
+
+
+def _oid_of(entry: Entry) -> str:
+    """Return the name that `hf` gives the blob: the SHA-256 of a large file, or else its id in Git."""
+    oid = entry.checksum.partition("=")[2] if entry.checksum else entry.version
+    return oid if _OID.fullmatch(oid) else ""
+
+
+def _is_safe(path: str) -> bool:
+    try:
+        split_path(path)
+    except InvalidInput:
+        return False
+    return True
