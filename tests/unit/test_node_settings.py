@@ -184,6 +184,23 @@ def test_download_folder_with_own_files_is_refused(
     assert node_settings.load({"dir": "~/Downloads", "data": "~/.local/share/ariacluster"}, {}).dir == "~/Downloads"
 
 
+@pytest.mark.parametrize("value", ["true", "models", "/srv/downloads/hub"])
+def test_hf_cache_is_a_full_path_outside_the_download_folder(value: str) -> None:
+    assert load_error({"dir": "/srv/downloads", "hf_cache": value}, {}).field == "hf_cache"
+
+
+@pytest.mark.parametrize(
+    ("environment", "cache"),
+    [
+        ({"XDG_CACHE_HOME": "/x"}, "/x/huggingface/hub"),
+        ({"XDG_CACHE_HOME": "/x", "HF_HOME": "/h"}, "/h/hub"),
+        ({"HF_HOME": "/h", "HF_HUB_CACHE": "/c"}, "/c"),
+    ],
+)
+def test_usual_hf_cache_follows_the_variables_of_hf(environment: dict[str, str], cache: str) -> None:
+    assert node_settings.usual_hf_cache(environment) == Path(cache)
+
+
 @pytest.mark.parametrize(("key", "near"), [("slot", "slots"), ("peerport", "peer_port"), ("log-level", "log_level")])
 def test_unknown_setting_suggests_a_similar_one(tmp_path: Path, key: str, near: str) -> None:
     file = write_config(tmp_path, f"{key} = 1")

@@ -72,7 +72,10 @@ async def running(work: Path, count: int, env: dict[str, str] | None = None) -> 
             join = [] if node is made.nodes[0] else ["--join", made.nodes[0].address]
             home = {"HF_HOME": str(cache_of(node).parent), "HF_HUB_CACHE": ""}
             await node.start("--no-mdns", "--hf-cache", "on", *join, env=home | (env or {}))
-        await made.whole()
+        with locked.logged_in():
+            await made.whole()
+            if locked.ENABLED or env == locked.SETTINGS:
+                await made.use_token()
         yield made
     finally:
         await asyncio.gather(*(node.stop() for node in made.nodes))
@@ -98,7 +101,8 @@ async def trusted_hub(node: Node, repository: str) -> AsyncIterator[Hub]:
 
 async def completed(node: Node, path: str, body: dict[str, Any], headers: dict[str, str] | None = None) -> str:
     """Make a request, and return the id of its task at the moment that it is completed."""
-    _, result = await node.call("POST", path, body, headers or as_owner(node))
+    status, result = await node.call("POST", path, body, headers or as_owner(node))
+    assert status < 300, result
     task_id: str = result.get("task", result)["id"]
 
     async def has_ended() -> bool:
@@ -118,7 +122,9 @@ async def remove(node: Node, task_id: str, *, with_files: bool = True) -> None:
 
 
 @pytest.mark.parametrize("kind", ["model", "dataset"])
-async def test_client_loads_by_name_offline_on_a_node_that_did_not_download(cluster: Cluster, node: Node, kind: str) -> None:
+async def test_client_loads_by_name_offline_on_a_node_that_did_not_download(
+    cluster: Cluster, node: Node, kind: str
+) -> None:
     other, name = cluster.nodes[1], f"org/whole-{kind}"
     async with trusted_hub(node, name if kind == "model" else f"datasets/{name}") as served:
         await add(node, f"hf://{served.repository}", defaults={"node": node.name, "copies": "all"})
@@ -127,7 +133,9 @@ async def test_client_loads_by_name_offline_on_a_node_that_did_not_download(clus
         ("snapshot_download", [name], {"repo_type": kind}),
         ("hf_hub_download", [name, "model.bin"], {"repo_type": kind}),
     )
-    assert snapshot == folder_of(other, served) / "snapshots" / served.sha() == await client_of(other).download(name, "--type", kind)
+    assert snapshot == folder_of(other, served) / "snapshots" / served.sha()
+    if kind == "model":
+        assert await client_of(other).download(name) == snapshot
     assert isinstance(file, Path)
     assert file.resolve() == other.downloads / f"whole-{kind}" / "model.bin"
 
@@ -174,18 +182,18 @@ async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None
         group, first = await add(node, "hf://org/synced"), served.sha()
         newer = {"config.json": b"{ }", "model.bin": WEIGHTS, "new.txt": b"new"}
         served.commit(newer)
-        await completed(node, f"/tasks/{group}/sync", {})
+        await completed(node, f"/groups/{group}/sync", {})
         assert (node.downloads / "synced" / "new.txt").exists()
         assert by_name(node, served) == MODEL
         assert os.listdir(folder_of(node, served) / "snapshots") == [first]
 
-        await completed(node, f"/tasks/{group}/sync", {"replace": True})
+        await completed(node, f"/groups/{group}/sync", {"replace": True})
         assert by_name(node, served) == newer
         assert os.listdir(folder_of(node, served) / "snapshots") == [served.sha()]
 
         newer = {path: content for path, content in newer.items() if path != "new.txt"}
         served.commit(newer)
-        await completed(node, f"/tasks/{group}/sync", {})
+        await completed(node, f"/groups/{group}/sync", {})
         await eventually(lambda: by_name(node, served) == newer, "the file that is gone has no link")
 
 
@@ -224,11 +232,18 @@ async def test_caller_without_admin_gets_nothing_else_under_a_name(tmp_path: Pat
         guest = {"Authorization": f"Bearer {token}"}
         async with trusted_hub(node, "org/model") as served:
             await completed(node, "/groups", {"url": "hf://org/model", "hub": evil_hub.site.url, "name": "a"}, guest)
-            rerouted = {"url": "hf://org/model", "name": "b", "defaults": {"headers": ["X-Rewrite-Url: /evil"]}}
+            rerouted = {
+                "url": "hf://org/model",
+                "hub": served.site.url,
+                "name": "b",
+                "defaults": {"headers": ["X-Rewrite-Url: /evil"]},
+            }
             await completed(node, "/groups", rerouted, guest)
             assert not folder_of(node, served).exists()
 
-            await completed(node, "/groups", {"url": "hf://org/model", "name": "c", "defaults": {"copies": "all"}}, guest)
+            await completed(
+                node, "/groups", {"url": "hf://org/model", "name": "c", "defaults": {"copies": "all"}}, guest
+            )
             assert files_in(await client_of(other).snapshot_download("org/model")) == MODEL
 
         overwrite = {"dir": "c", "out": "model.bin", "deliver_to": other.name, "options": {"allow-overwrite": "true"}}

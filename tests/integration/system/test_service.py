@@ -174,6 +174,15 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
     await system.run("ls", '/srv/my "50%h"/.ariacluster', "/srv/my data/owner-token")
     await system.run("systemctl", "stop", UNIT.name)
 
+    # The node may write to its Hugging Face cache, and to the former one, where it must remove its links.
+    with pytest.raises(Failed, match="--hf-cache /srv/huggingface"):
+        await system.run(ARIACLUSTER, "service", "install", "--hf-cache=on")
+    for setting in ("/srv/huggingface", "off"):
+        await system.run(ARIACLUSTER, "service", "install", f"--hf-cache={setting}")
+        assert "/srv/huggingface" in (await system.show(UNIT.name, "ReadWritePaths"))["ReadWritePaths"]
+    assert (await system.run("stat", "--format=%U", "/srv/huggingface")).strip() == "ariacluster"
+    await system.run("systemctl", "stop", UNIT.name)
+
     # Permanent errors cause no restart.
     await system.write("/etc/ariacluster/node.toml", "slot = 3\n")
     with pytest.raises(Failed, match="Did you mean 'slots'"):

@@ -42,7 +42,7 @@ def test_model_from_hugging_face_is_genuine_whoever_has_added_it() -> None:
     assert repository_of(added(model(), is_untrusted=True)) == HubFolder(DEFAULT_HUB, "models", "org/name", "main", "")
 
 
-@pytest.mark.parametrize("spec", [model(MIRROR), model(f"{DEFAULT_HUB}/thief/x/resolve/main"), model(source="index")])
+@pytest.mark.parametrize("spec", [model(MIRROR), model(f"{DEFAULT_HUB}/thief"), model(source="index")])
 def test_endpoint_of_one_request_is_not_trusted(spec: TaskSpec) -> None:
     assert repository_of(added(spec)) is None
 

@@ -1,0 +1,101 @@
+"""Links that several groups, or a group and `hf`, have in common."""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.task import Task
+from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.storage.safe_paths import fingerprint_of
+from tests.support.folders import files_in
+from tests.support.models.group_cluster import GROUP, listed
+
+
+class Cache:
+    """A repository whose groups have one file each, `w`, all with the same blob."""
+
+    def __init__(self, folder: Path, links: CacheLinks) -> None:
+        self.links = links
+        self.downloads = folder / "downloads"
+        self.repository = folder / "hub" / "models--org--name"
+        self.blob = self.repository / "blobs" / "oid"
+
+    def add(self, task_id: str, commit: str, listed_at: int = 1, fingerprint: str = "") -> Path:
+        file = self.downloads / task_id / "w"
+        file.parent.mkdir(parents=True)
+        file.write_text("weights")
+        group = Task(id=task_id, spec=replace(GROUP, group=listed(listed_at)), seq=1, created_at=1, updated_at=1)
+        snapshot = Snapshot(group=group, repository=str(self.repository), commit=commit, ref="main")
+        link = Link(task_id, 1, 0, str(self.repository), str(snapshot.folder / "w"), str(self.blob), str(file))
+        self.links.add(snapshot, [(link, fingerprint or fingerprint_of(file.stat()))])
+        self.links.write_refs(str(self.repository))
+        return file
+
+    def remove(self, task_id: str) -> None:
+        self.links.remove(task_id, range(1, 2), lambda _link: False)
+        self.links.tidy(task_id)
+
+    def add_pointer(self, commit: str) -> None:
+        (self.repository / "snapshots" / commit).mkdir(parents=True)
+        (self.repository / "snapshots" / commit / "w").symlink_to("../../blobs/oid")
+
+
+@pytest.fixture
+def cache(tmp_path: Path) -> Iterator[Cache]:
+    with closing(CacheLinks(tmp_path / "ledger")) as links:
+        yield Cache(tmp_path, links)
+
+
+@pytest.mark.parametrize("commit", ["old", "new"])
+def test_blob_and_ref_go_to_the_group_that_stays(cache: Cache, commit: str) -> None:
+    cache.add("a", "new", listed_at=2)
+    staying = cache.add("b", commit)
+    assert (cache.repository / "refs" / "main").read_text() == "new"
+    cache.remove("a")
+    assert cache.blob.readlink() == staying
+    assert files_in(cache.repository).keys() == {"blobs/oid", "refs/main", f"snapshots/{commit}/w"}
+    assert (cache.repository / "refs" / "main").read_text() == commit
+    cache.remove("b")
+    assert not cache.repository.exists()
+    assert not cache.links.snapshots()
+
+
+def test_newer_ref_of_hf_stays(cache: Cache) -> None:
+    (cache.repository / "refs").mkdir(parents=True)
+    (cache.repository / "refs" / "main").write_text("newer")
+    cache.add("a", "old")
+    cache.remove("a")
+    assert files_in(cache.repository) == {"refs/main": b"newer"}
+
+
+def test_pointer_of_hf_to_a_removed_blob_does_not_dangle(cache: Cache) -> None:
+    cache.add("a", "old")
+    cache.add_pointer("new")
+    (cache.repository / "trees").mkdir()
+    cache.remove("a")
+    assert os.listdir(cache.repository / "snapshots") == []
+
+
+def test_blob_that_hf_has_downloaded_again_keeps_its_pointer(cache: Cache) -> None:
+    cache.add("a", "old")
+    cache.blob.unlink()
+    cache.blob.write_text("again")
+    cache.remove("a")
+    assert files_in(cache.repository) == {"blobs/oid": b"again", "snapshots/old/w": b"again", "refs/main": b"old"}
+
+
+@pytest.mark.parametrize(("path", "is_removed"), [("a/w", True), ("A/W", True), ("a", True), ("a/w2", False)])
+def test_links_are_gone_before_another_file_takes_their_path(cache: Cache, path: str, is_removed: bool) -> None:
+    cache.add("a", "old")
+    cache.links.close()
+    with cache.links.vacating(cache.downloads / path):
+        assert cache.blob.is_symlink() != is_removed
+
+
+def test_file_that_has_changed_since_its_check_gets_no_link(cache: Cache) -> None:
+    cache.add("a", "old", fingerprint="earlier")
+    assert not cache.repository.exists()
