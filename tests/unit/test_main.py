@@ -48,6 +48,7 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "ca_certificate": (["--ca-certificate", __file__], __file__),
     "check_certificate": (["--no-check-certificate"], False),
     "on_arrival": (["--on-arrival", "sync"], "sync"),
+    "hf_cache": (["--hf-cache", "on"], "on"),
     "on_arrival_timeout": (["--on-arrival-timeout", "5"], 5),
     "log_level": (["--log-level", "debug"], "debug"),
     "log_format": (["--log-format", "json"], "json"),

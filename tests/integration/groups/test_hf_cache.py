@@ -106,7 +106,8 @@ async def completed(node: Node, path: str, body: dict[str, Any], headers: dict[s
     task_id: str = result.get("task", result)["id"]
 
     async def has_ended() -> bool:
-        return (await node.call("GET", f"/tasks/{task_id}", None, as_owner(node)))[1]["status"] == "completed"
+        _, task = await node.call("GET", f"/tasks/{task_id}", None, as_owner(node))
+        return bool(task["status"] == "completed")
 
     await until(has_ended, "the download is completed", timeout=30)
     return task_id
