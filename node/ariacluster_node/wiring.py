@@ -361,7 +361,7 @@ class Wiring:
         self.listings = Listings(self.documents)
         adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
         self.cache_keeper = CacheKeeper(
-            settings, replica, adapters.stored_files, self.listings, os.environ.get("HF_ENDPOINT", "")
+            settings, replica, adapters.stored_files, self.listings, self.hub_choice.default_hub
         )
         self.copy_keeper = CopyKeeper(
             replica,

@@ -59,7 +59,9 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
     )
     # Only the next sync can tell which of the files of two commits belong together.
     is_mixed = known.is_mixed or own.is_mixed or known.revision != own.revision
-    return replace(patterns, listing=listing, revision=updated.revision, tree=updated.tree, gone=known.gone, is_mixed=is_mixed)
+    return replace(
+        patterns, listing=listing, revision=updated.revision, tree=updated.tree, gone=known.gone, is_mixed=is_mixed
+    )
 
 
 def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing: StoredListing) -> Entry:

@@ -134,7 +134,8 @@ class Groups:
         state = self.replica.state
         if plan.known or plan.group.source != SOURCE or any(member.hf_cache for member in state.members.values()):
             return False
-        return all(_group_of(state.tasks[other].spec).source != SOURCE for other in state.groups if other != plan.id)
+        others = (_group_of(state.tasks[task_id].spec) for task_id in state.groups if task_id != plan.id)
+        return not any(other.source == SOURCE and not other.is_mirrored for other in others)
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
         """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""

@@ -23,6 +23,7 @@ from ariacluster.domain.task import CopyState, GroupSpec, Task
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.copy_keeper import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
 from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.models.known_models import oid_of
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
@@ -102,7 +103,7 @@ class CacheKeeper:
         """Update a group's links before the cluster hears of its files, so that a program finds it once it is completed."""
         current = self._replica.state.tasks.get(group.id)
         if self._cache and current and _is_from_hub(current):
-            await self._update(group.id, current.spec.group == group.spec.group and is_whole)
+            await self._update(group.id, is_whole and current.listing == group.listing)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         state = self._replica.state
@@ -255,7 +256,7 @@ class CacheKeeper:
                 entry = entries.get(number)
                 if entry is None or entry.is_dropped or number in spec.gone or not file.is_for(entry):
                     continue
-                if (path := _path_of(entry, repository)) and (oid := _oid_of(entry)):
+                if (path := _path_of(entry, repository)) and _OID.fullmatch(oid := oid_of(entry)):
                     paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{self._root}/{file.path}"
                     links.append((Link(group.id, number, file.changed_at, str(folder), *paths), file.fingerprint))
             await self._on_disk(self._links.add, snapshot, links)
@@ -311,12 +312,6 @@ def _path_of(entry: Entry, repository: HubFolder) -> str:
         return ""
     is_from_there = (file.hub, file.kind, file.id) == (repository.hub, repository.kind, repository.id)
     return file.path if is_from_there and _is_safe(file.path) else ""
-
-
-def _oid_of(entry: Entry) -> str:
-    """Return the name that `hf` gives the blob: the SHA-256 of a large file, or else its id in Git."""
-    oid = entry.checksum.partition("=")[2] if entry.checksum else entry.version
-    return oid if _OID.fullmatch(oid) else ""
 
 
 def _is_safe(path: str) -> bool:

@@ -65,10 +65,13 @@ def as_owner(node: Node) -> dict[str, str]:
 
 
 @asynccontextmanager
-async def running(work: Path, count: int, env: dict[str, str] | None = None) -> AsyncIterator[Cluster]:
+async def running(
+    work: Path, count: int, env: dict[str, str] | None = None, downloads: Path | None = None
+) -> AsyncIterator[Cluster]:
     made = Cluster([Node(f"node{number}", work, "models") for number in range(1, count + 1)])
     try:
         for node in made.nodes:
+            node.downloads = downloads or node.downloads
             join = [] if node is made.nodes[0] else ["--join", made.nodes[0].address]
             home = {"HF_HOME": str(cache_of(node).parent), "HF_HUB_CACHE": ""}
             await node.start("--no-mdns", "--hf-cache", "on", *join, env=home | (env or {}))
@@ -122,7 +125,7 @@ async def remove(node: Node, task_id: str, *, with_files: bool = True) -> None:
     assert status < 300, problem
 
 
-@pytest.mark.parametrize("kind", ["model", "dataset"])
+@pytest.mark.parametrize("kind", ["model", pytest.param("dataset", marks=pytest.mark.slow)])
 async def test_client_loads_by_name_offline_on_a_node_that_did_not_download(
     cluster: Cluster, node: Node, kind: str
 ) -> None:
@@ -251,6 +254,23 @@ async def test_caller_without_admin_gets_nothing_else_under_a_name(tmp_path: Pat
         await completed(node, "/tasks", {"url": f"{evil_site.url}/x", **overwrite}, guest)
         assert b"evil" not in by_name(other, served).values()
         assert (other.downloads / "c" / "model.bin").read_bytes() == b"evil"
+
+
+@pytest.mark.slow
+async def test_each_node_of_a_shared_folder_follows_a_sync(tmp_path: Path) -> None:
+    async with (
+        running(tmp_path, 2, downloads=tmp_path / "shared") as made,
+        trusted_hub(made.nodes[0], "org/m") as served,
+    ):
+        writer, other = made.nodes
+        group = await add(writer, "hf://org/m", defaults={"node": writer.name})
+        await eventually(lambda: by_name(other, served) == MODEL, "the other node has links, too")
+        newer = MODEL | {"model.bin": WEIGHTS[::-1]}
+        served.commit(newer)
+        with served.holding(0):
+            await writer.call("POST", f"/groups/{group}/sync", {"replace": True}, as_owner(writer))
+            await eventually(lambda: not by_name(other, served), "its links go before the file is replaced")
+        await eventually(lambda: by_name(other, served) == newer, "it links the new commit")
 
 
 @pytest.mark.slow
