@@ -153,6 +153,26 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
         await expect(page.locator(".ac-status-completed", has_text="llama")).to_contain_text("1 file")
 
 
+async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watched, node: Node) -> None:
+    files = {"m-Q4_0.gguf": b"4", "m-Q8_0.gguf": b"8", "mmproj-F16.gguf": b"p", "vae.bin": b"v"}
+    async with hub("org/vision", files) as served:
+        await node.call(
+            "PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url}, {"Authorization": f"Bearer {node.token}"}
+        )
+        page = await watched.open("/tasks?add=")
+        await page.locator("[name=text]").fill("hf.co/org/vision:q4_0")
+        await page.get_by_label("mmproj-F16.gguf").uncheck()
+        await button(page, "Add folder").click()
+        await expect(page.locator(".ac-status-completed", has_text="vision")).to_contain_text("1 file")
+
+        await watched.open("/tasks?add=")
+        await page.locator("[name=text]").fill(f"{served.site.url}/org/vision/blob/main/vae.bin")
+        await expect(page.get_by_label("Access token")).to_be_visible()
+        await button(page, "Add folder").click()
+        await expect(page.locator(".ac-status-completed", has_text="vision-vae")).to_contain_text("1 file")
+    assert served.resolved == ["m-Q4_0.gguf", "vae.bin"]
+
+
 async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:
     server.files.update({"big/huge": "", "big/small": "a", "page/": "<h1>Welcome</h1>"})
     server.sizes["big/huge"] = HUGE_BYTES
