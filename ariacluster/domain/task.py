@@ -152,7 +152,7 @@ TRANSITIONS: dict[str, Transition] = {
     "redownload": Transition(
         DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
     ),
-    "sync": Transition(frozenset(TaskState), P, "a user or its interval synced a group, or a user asked for it on another node"),
+    "sync": Transition(frozenset(TaskState), P, "a group was synced, or a user asked for it on another node"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(
