@@ -1,0 +1,350 @@
+"""Unchanged clients get models through any of three open nodes."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+import aiohttp
+import pytest
+import pytest_asyncio
+
+from tests.integration.api.test_notification_targets import OK, Target
+from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, download, task_when, user_files
+from tests.integration.models.mirror_steps import (
+    LARGE,
+    MB,
+    WEIGHTS,
+    add_model,
+    assert_sent_once,
+    bearer,
+    configure,
+    endpoint,
+    fetch,
+    new_bytes,
+    new_client,
+    new_model,
+    opened,
+    request,
+    resolve,
+    settled,
+    tasks,
+    upstream,
+)
+from tests.support import nodes
+from tests.support.cli import ariacluster
+from tests.support.folders import content_of, files_in
+from tests.support.hub_client import ClientError
+from tests.support.nodes import Cluster
+from tests.support.processes import until
+from tests.support.servers.hub import TOKEN
+from tests.support.servers.scripted import Response, file, scripted
+
+pytestmark = [*SHARED_NODES, pytest.mark.own_access]
+
+SLOTS = 2
+ON_ARRIVAL = 'echo "$DOWNLOAD_NAME" >> "${DOWNLOAD_FILE_LIST%/*}/arrivals"'
+
+CLIENT_PATIENCE_S = 10
+"""The client gives up a request after so long without a byte."""
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    work = tmp_path_factory.mktemp("mirror")
+    async with nodes.cluster(work, slots=SLOTS, arguments=["--on-arrival", ON_ARRIVAL]) as made:
+        await configure(made, retry_delay=0.05)
+        yield made
+
+
+async def test_four_clients_at_once_cost_one_download(cluster: Cluster, tmp_path: Path) -> None:
+    model = new_model(30 * MB)
+    clients = [new_client(node, tmp_path, "hf_of_the_user") for node in (*cluster.nodes, cluster.nodes[0])]
+    async with upstream(cluster, model) as served:
+        served.rate = 12 * MB
+        *snapshots, weights = await asyncio.gather(
+            clients[0].download(served.repository),
+            clients[1].snapshot_download(served.repository),
+            clients[2].download(served.repository),
+            clients[3].hf_hub_download(served.repository, WEIGHTS),
+        )
+        assert len(await settled(cluster)) == 1
+    assert [files_in(snapshot) == model for snapshot in snapshots] == [True] * 3
+    assert content_of(weights) == model[WEIGHTS]
+    assert {snapshot.name for snapshot in (*snapshots, weights.parent)} == {served.sha()}
+    assert_sent_once(served, model)
+    assert not any("Authorization" in sent.headers for sent in served.site.requests)
+
+
+@pytest.mark.slow
+async def test_client_gets_a_data_set_at_a_revision(cluster: Cluster, tmp_path: Path) -> None:
+    data = {"train/a.csv": new_bytes(20_000), "test/a.csv": new_bytes(10)}
+    async with upstream(cluster, {"old": b"old"}, "datasets/") as served:
+        served.commit(data, "refs/pr/1")
+        name, client = served.repository.removeprefix("datasets/"), new_client(cluster.nodes[1], tmp_path)
+        snapshot = await client.download(name, "--repo-type=dataset", "--revision=refs/pr/1", "--include=train/*")
+    assert files_in(snapshot) == {"train/a.csv": data["train/a.csv"]}
+    assert list(served.sent) == ["train/a.csv"]
+
+
+async def test_every_node_sends_a_file_while_it_arrives(cluster: Cluster) -> None:
+    weights = new_bytes(12 * MB)
+    async with upstream(cluster, {WEIGHTS: weights}) as served, AsyncExitStack() as stack:
+        with served.holding(8 * MB):
+            path = resolve(served, WEIGHTS)
+            responses = [await stack.enter_async_context(opened(node, path)) for node in cluster.nodes]
+            beginnings = [await response.content.readexactly(2 * MB) for response in responses]
+            # A client that has lost its connection asks for the rest.
+            resumed = await stack.enter_async_context(opened(cluster.nodes[1], path, headers={"Range": "bytes=1000-"}))
+        for beginning, response in zip(beginnings, responses, strict=True):
+            assert beginning + await response.content.read() == weights
+        assert (resumed.status, await resumed.read()) == (206, weights[1000:])
+
+
+async def test_damaged_file_never_reaches_a_client_whole(cluster: Cluster) -> None:
+    """Clients check only the size of a file, and then keep it for good."""
+    model = new_model()
+    async with upstream(cluster, model) as served:
+        for path in ("config.json", WEIGHTS):
+            served.replies = {path: Response(body=model[path][::-1])}
+            with suppress(aiohttp.ClientPayloadError):
+                assert (await request(cluster.nodes[1], resolve(served, path))).status >= 400
+
+
+async def test_mirror_answers_with_its_last_commit_without_the_internet(cluster: Cluster, tmp_path: Path) -> None:
+    first, second, third = cluster.nodes
+    async with upstream(cluster, new_model(20_000)) as served:
+        await fetch(first, served, "config.json")
+        await settled(cluster)
+        latest = served.commit(model := new_model(20_000))
+        # The commit is named, because a node may remember for a while where a branch was.
+        await new_client(first, tmp_path).snapshot_download(served.repository, revision=latest)
+        assert await fetch(second, served, "config.json") == model["config.json"]
+        await settled(cluster)
+        served.is_offline = True
+        snapshot = await new_client(third, tmp_path).snapshot_download(served.repository)
+    assert (snapshot.name, files_in(snapshot)) == (latest, model)
+
+
+async def test_file_that_was_never_fetched_is_not_called_missing_without_the_internet(cluster: Cluster) -> None:
+    """A client would remember `EntryNotFound` for good."""
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        await fetch(cluster.nodes[0], served, "config.json")
+        await settled(cluster)
+        served.is_offline = True
+        tree = await request(cluster.nodes[2], f"api/models/{served.repository}/tree/{served.sha()}?recursive=true")
+        head = await request(cluster.nodes[2], resolve(served, WEIGHTS), "HEAD")
+        unknown = await request(cluster.nodes[2], "api/models/org/other")
+    assert {item["path"] for item in json.loads(tree.body) if item["type"] == "file"} == model.keys()
+    assert head.status != 404 and unknown.status >= 500
+
+
+@pytest.mark.slow
+async def test_mirror_answers_in_time_if_the_hub_is_silent(cluster: Cluster) -> None:
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        await fetch(cluster.nodes[0], served, WEIGHTS)
+        await settled(cluster)
+        served.is_silent = True
+        async with asyncio.timeout(CLIENT_PATIENCE_S):
+            assert await fetch(cluster.nodes[2], served, WEIGHTS) == model[WEIGHTS]
+
+
+async def test_file_of_an_earlier_commit_is_not_fetched_again(cluster: Cluster) -> None:
+    async with upstream(cluster, model := new_model()) as served:
+        await asyncio.gather(*(fetch(cluster.nodes[0], served, path) for path in (WEIGHTS, "tokenizer.json")))
+        await settled(cluster)
+        served.sent.clear()
+        later = served.commit(model | {"config.json": b"[]"})
+        for node in cluster.nodes:
+            for path in (WEIGHTS, "tokenizer.json"):
+                assert await fetch(node, served, path, later) == model[path]
+    assert not served.sent
+
+
+async def test_download_of_a_user_is_used_but_never_changed(cluster: Cluster) -> None:
+    async with upstream(cluster, model := new_model()) as served:
+        own = await add_model(cluster, served, include=[WEIGHTS, "config.json"])
+        folder = Path(own["locations"][0]["path"])
+        before = user_files(folder)
+        served.sent.clear()
+        for node in cluster.nodes:
+            assert await fetch(node, served, WEIGHTS) == model[WEIGHTS]
+        assert not served.sent
+        assert await fetch(cluster.nodes[1], served, "tokenizer.json") == model["tokenizer.json"]
+        later = served.commit(model | {"config.json": b"[]"})
+        assert await fetch(cluster.nodes[2], served, "config.json", later) == b"[]"
+        [after] = [task for task in await settled(cluster) if task["id"] == own["id"]]
+        assert (after["group"], after["updated_at"]) == (own["group"], own["updated_at"])
+        assert user_files(folder) == before
+
+
+async def test_questions_download_nothing(cluster: Cluster) -> None:
+    node = cluster.nodes[1]
+    async with upstream(cluster, model := new_model()) as served:
+        info = json.loads((await request(node, f"api/models/{served.repository}")).body)
+        tree = json.loads((await request(node, f"api/models/{served.repository}/tree/main?recursive=true")).body)
+        items = {item["path"]: item for item in tree}
+        for path, oid in ((WEIGHTS, items[WEIGHTS]["lfs"]["oid"]), ("config.json", items["config.json"]["oid"])):
+            headers = (await request(node, resolve(served, path), "HEAD")).headers
+            assert (headers["ETag"], headers["X-Repo-Commit"]) == (f'"{oid}"', served.sha())
+            assert int(headers["Content-Length"]) == len(model[path])
+        assert not await tasks(node)
+    # Clients before version 2 take the files from `siblings`.
+    assert (info["sha"], {sibling["rfilename"] for sibling in info["siblings"]}) == (served.sha(), set(model))
+    assert not served.sent
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        pytest.param({"Sec-Fetch-Mode": "no-cors", "Sec-Fetch-Site": "cross-site"}, id="image"),
+        pytest.param({"Origin": "https://example.org"}, id="script"),
+        # A browser sends no `Sec-Fetch-` headers to a LAN address over plain HTTP, and a page can turn off `Referer`.
+        pytest.param({"Accept": "image/avif,image/webp,*/*"}, id="image over plain HTTP"),
+    ],
+)
+async def test_browser_downloads_nothing(cluster: Cluster, headers: dict[str, str]) -> None:
+    browser = {"User-Agent": "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"}
+    async with upstream(cluster, new_model(20_000)) as served:
+        reply = await request(cluster.nodes[0], resolve(served, WEIGHTS), headers=browser | headers)
+        assert reply.status >= 400 and not await tasks(cluster.nodes[0])
+    assert not served.sent
+
+
+async def test_mirrored_file_causes_no_notification_and_no_command(cluster: Cluster) -> None:
+    async with (
+        upstream(cluster, new_model(20_000)) as served,
+        scripted(lambda sent: file(sent, b"data")) as web,
+        Target([OK]).serving() as target,
+    ):
+        await configure(cluster, notify=f"http://{target.address}/")
+        try:
+            await fetch(cluster.nodes[0], served, WEIGHTS)
+            [mirrored] = await settled(cluster)
+            # Notifications and commands keep their order, so those of a later download come last.
+            keeper = cluster.node(mirrored["locations"][0]["node"]["name"])
+            await download(keeper, f"{web.url}/later")
+            arrivals = keeper.data / "arrivals"
+            await until(lambda: b"later" in (content_of(arrivals) or b""), "the command has run", timeout=PATIENCE_S)
+            await until(lambda: "later" in str(target.requests), "the notification is sent", timeout=PATIENCE_S)
+        finally:
+            await configure(cluster, notify="")
+    name = served.repository.removeprefix("org/")
+    assert name not in str(target.requests) and name not in str(content_of(arrivals))
+
+
+async def test_client_raises_its_usual_errors(cluster: Cluster, tmp_path: Path) -> None:
+    client = new_client(cluster.nodes[1], tmp_path, TOKEN.removeprefix("Bearer "))
+    async with upstream(cluster, new_model(20_000)) as served:
+        name = served.repository
+        unknown = await client.calls(
+            ("snapshot_download", ["org/unknown"], {}),
+            ("hf_hub_download", ["org/unknown", WEIGHTS], {}),
+            ("snapshot_download", [name], {"revision": "v9"}),
+            ("hf_hub_download", [name, WEIGHTS], {"revision": "v9"}),
+            ("hf_hub_download", [name, "unknown.bin"], {}),
+            ("hf_hub_download", [name, "pooling"], {}),
+        )
+        assert not await tasks(cluster.nodes[1])
+    async with upstream(cluster, new_model(20_000)) as served:
+        # The client has the right token, but an open cluster doesn't send it on.
+        served.is_gated = True
+        gated = await client.calls(
+            ("snapshot_download", [served.repository], {}), ("hf_hub_download", [served.repository, WEIGHTS], {})
+        )
+    kinds = [result.kind if isinstance(result, ClientError) else result for result in (*unknown, *gated)]
+    expected = ["RepositoryNotFoundError", "RevisionNotFoundError", "RemoteEntryNotFoundError", "GatedRepoError"]
+    assert kinds == [kind for kind in expected for _ in range(2)]
+
+
+async def test_gated_model_is_served_once_a_user_has_added_it(cluster: Cluster, tmp_path: Path) -> None:
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        served.is_gated = True
+        await add_model(cluster, served, hub=served.site.url, defaults={"headers": [f"Authorization: {TOKEN}"]})
+        assert files_in(await new_client(cluster.nodes[2], tmp_path).snapshot_download(served.repository)) == model
+
+
+async def test_path_leaves_neither_the_model_nor_the_hub(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with upstream(cluster, new_model(20_000)) as served, scripted(lambda _: Response(body=b"{}")) as other:
+        await fetch(node, served, "config.json")
+        [before] = await settled(cluster)
+        escapes = ["../" * depth + "data/owner-token" for depth in range(1, 6)]
+        escapes += [escape.replace("../", step) for escape in escapes for step in ("..%2F", "%2e%2e/", "..%5C")]
+        paths = [resolve(served, path) for path in (*escapes, "/etc/passwd", "%2Fetc%2Fpasswd", "a%00", "%FF")]
+        paths += [resolve(served, "config.json", revision) for revision in ("..", "%2e%2e", "..%2F..%2F..%2Fsecret")]
+        paths += [f"{start}{other.address}/a/resolve/main/b" for start in ("/", "@", "http://", "http:%2F%2F")]
+        paths += ["api/models/../../secret", "api/models/%2e%2e/%2e%2e/tree/main", "../../resolve/main/a"]
+        paths += [f"api/models/{served.repository}/tree/main/..%2F..%2F..%2Fsecret", "api/whoami-v2"]
+        served.site.requests.clear()
+        statuses = {path: (await request(node, path)).status for path in paths}
+        assert {path: status for path, status in statuses.items() if not 400 <= status < 500} == {}
+        assert [task["group"] for task in await tasks(node)] == [before["group"]]
+    assert not other.requests
+    assert [sent.path for sent in served.site.requests if f"/{served.repository}/" not in sent.path] == []
+
+
+async def test_mirror_only_reads(cluster: Cluster) -> None:
+    async with upstream(cluster, new_model(20_000)) as served:
+        for method in ("POST", "PUT", "DELETE"):
+            reply = await request(cluster.nodes[0], resolve(served, WEIGHTS), method, bearer("hf_of_the_user"))
+            assert 400 <= reply.status < 500
+    assert not served.site.requests
+
+
+@pytest.mark.slow
+async def test_many_large_files_all_start_at_once(cluster: Cluster) -> None:
+    """Two clients ask for more files than one does. Each would give up a file that waits for the others."""
+    shards = {f"{number}.bin": new_bytes(LARGE) for number in range(12)}
+    async with upstream(cluster, shards) as served, AsyncExitStack() as stack:
+
+        async def begin(number: int) -> tuple[aiohttp.ClientResponse, bytes]:
+            node, path = cluster.nodes[number % 3], resolve(served, f"{number}.bin")
+            response = await stack.enter_async_context(opened(node, path))
+            assert response.status == 200, response.headers
+            return response, await response.content.readexactly(1)
+
+        with served.holding(LARGE - MB):
+            begun = await asyncio.gather(*map(begin, range(len(shards))))
+        assert [first + await response.content.read() for response, first in begun] == list(shards.values())
+
+
+@pytest.mark.slow
+async def test_client_gets_many_large_files_from_a_slow_hub(cluster: Cluster, tmp_path: Path) -> None:
+    shards = {f"{number}.bin": new_bytes(LARGE) for number in range(20)}
+    async with upstream(cluster, shards) as served:
+        served.rate = 4 * MB
+        ran = await (client := new_client(cluster.nodes[1], tmp_path)).hf("download", served.repository)
+    assert ran.code == 0 and "Trying to resume" not in ran.err, ran.err
+    [snapshot] = client.cache.glob("*/snapshots/*")
+    assert files_in(snapshot) == shards
+    assert_sent_once(served, shards)
+
+
+@pytest.mark.slow
+async def test_file_starts_or_is_refused_with_a_reason_while_all_slots_are_busy(cluster: Cluster) -> None:
+    async with (
+        upstream(cluster, model := new_model()) as served,
+        scripted(lambda _: Response(body=bytes(MB), rate=1_000)) as web,
+    ):
+        for node in cluster.nodes * SLOTS:
+            task = await add(node, f"{web.url}/{new_bytes(4).hex()}")
+            await task_when(node, task, lambda found: found["status"] == "downloading", "the slot is taken")
+        async with asyncio.timeout(CLIENT_PATIENCE_S):
+            reply = await request(cluster.nodes[0], resolve(served, WEIGHTS))
+    if reply.status == 200:
+        assert reply.body == model[WEIGHTS]
+    else:
+        assert reply.status in (429, 503) and "slot" in reply.headers["X-Error-Message"]
+
+
+async def test_add_ignores_an_endpoint_that_leads_to_the_cluster(cluster: Cluster) -> None:
+    first, second, _ = cluster.nodes
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        environ = {"HF_ENDPOINT": endpoint(second).replace("127.0.0.1", "localhost"), "HF_TOKEN": ""}
+        ran = await ariacluster("add", f"hf://{served.repository}", url=first.address, environ=environ)
+        assert ran.code == 0, ran.err
+        [group] = await settled(cluster)
+        assert (await ask(first, "GET", f"/tasks/{group['id']}"))["url"].startswith(served.site.url)
+    assert_sent_once(served, model)

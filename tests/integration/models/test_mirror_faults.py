@@ -1,0 +1,91 @@
+"""The mirror with a node that dies, a disk that is full, and a node that is told to use itself as its hub."""
+
+import asyncio
+from pathlib import Path
+from signal import SIGKILL
+
+import pytest
+
+from tests.integration.files.steps import PATIENCE_S, mounted
+from tests.integration.models.mirror_steps import (
+    MB,
+    WEIGHTS,
+    configure,
+    endpoint,
+    fetch,
+    new_client,
+    new_model,
+    request,
+    tasks,
+    upstream,
+)
+from tests.support import nodes
+from tests.support.folders import files_in
+from tests.support.hub_client import ClientError
+from tests.support.nodes import Node
+from tests.support.processes import until
+from tests.support.servers.scripted import Response, scripted
+
+pytestmark = [pytest.mark.integration, pytest.mark.own_access]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_default_target", [False, True])
+async def test_clients_get_the_right_bytes_if_the_downloading_node_is_killed(
+    tmp_path: Path, has_default_target: bool
+) -> None:
+    async with nodes.cluster(tmp_path) as cluster, upstream(cluster, model := new_model(40 * MB)) as served:
+        if has_default_target:
+            await configure(cluster, deliver_to=(await cluster.leader()).name)
+        clients = {node.name: new_client(node, tmp_path) for node in cluster.nodes}
+        with served.holding(25 * MB):
+            runs = {
+                name: asyncio.create_task(client.hf("download", served.repository)) for name, client in clients.items()
+            }
+
+            def have_begun() -> bool:
+                """The client writes 10 MiB at a time."""
+                return all(
+                    any(len(part) > MB for part in files_in(client.cache).values()) for client in clients.values()
+                )
+
+            await until(have_begun, "each client has a part of the weights", timeout=PATIENCE_S)
+            [task] = await tasks(cluster.nodes[0])
+            victim = cluster.node(task["node_name"])
+            await victim.process.signal_family(SIGKILL)
+        await asyncio.wait(runs.values())
+    for name in clients.keys() - {victim.name}:
+        assert runs[name].result().code == 0, runs[name].result().err
+        [snapshot] = clients[name].cache.glob("*/snapshots/*")
+        assert files_in(snapshot) == model
+
+
+async def test_client_says_that_the_disk_is_full(tmp_path: Path) -> None:
+    async with (
+        mounted(tmp_path / "disk", "-t", "tmpfs", "-o", f"size={10 * MB}", "tmpfs") as disk,
+        nodes.cluster(tmp_path, 1, downloads=disk) as cluster,
+        upstream(cluster, model := new_model(20 * MB)) as served,
+    ):
+        [node] = cluster.nodes
+        await configure(cluster, min_free=MB)
+        with pytest.raises(ClientError, match=r"HfHubHTTPError: (?s:.*)space"):
+            await new_client(node, tmp_path).hf_hub_download(served.repository, WEIGHTS)
+        assert not served.sent
+        # The file that doesn't fit must not keep the others waiting.
+        assert await fetch(node, served, "config.json") == model["config.json"]
+
+
+async def test_node_ignores_an_endpoint_that_leads_to_itself(tmp_path: Path) -> None:
+    """The variable is in the profile of a user who also starts the node. The proxy stands in for the internet."""
+    node = Node("nas", tmp_path, "test-mirror")
+    async with scripted(lambda _: Response(502)) as proxy:
+        await node.start("--no-mdns", env={"HF_ENDPOINT": endpoint(node), "https_proxy": proxy.url})
+        try:
+            await node.ready()
+            assert (await request(node, "api/models/org/model")).status >= 500
+            asked_by_mirror = {sent.target for sent in proxy.requests}
+            proxy.requests.clear()
+            await node.post("/groups", {"url": "hf://org/model"})
+        finally:
+            await node.stop()
+    assert asked_by_mirror == {sent.target for sent in proxy.requests} == {"huggingface.co:443"}
