@@ -82,8 +82,9 @@ class HubCatalog:
 
     async def _can_answer(self, commit: Commit, path: str) -> bool:
         """Return whether a group has the file, or the commit is known to have none at this path."""
-        if path in commit.files:
-            return bool(await self._known.places_of(commit.repository, commit.files[path]))
+        if file := commit.files.get(path):
+            # Clients never ask for the bytes of an empty file, so no download of the mirror has one.
+            return file.size == 0 or bool(await self._known.places_of(commit.repository, file))
         return commit.is_whole
 
     async def check_access(self, commit: Commit, file: Entry) -> None:
