@@ -27,6 +27,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
+@pytest.mark.slow
 async def test_user_chooses_files_of_a_torrent(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     content = tmp_path / "album"
     content.mkdir()

@@ -135,6 +135,7 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     await expect(dialog.locator(".ac-changes > *")).to_have_text([re.compile("^3 not compared")])
 
 
+@pytest.mark.slow
 async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -> None:
     async with hub("org/llama", {"Q4.gguf": b"4", "Q8.gguf": b"8"}) as served:
         served.is_gated = True
@@ -173,6 +174,7 @@ async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watc
     assert served.resolved == ["m-Q4_0.gguf", "vae.bin"]
 
 
+@pytest.mark.slow
 async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:
     server.files.update({"big/huge": "", "big/small": "a", "page/": "<h1>Welcome</h1>"})
     server.sizes["big/huge"] = HUGE_BYTES
@@ -190,6 +192,7 @@ async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, se
     await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("No files found")
 
 
+@pytest.mark.slow
 async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, server: Server, node: Node) -> None:
     server.files["grown/small"] = "a"
     await node.post(routes.GROUPS, {"url": f"{server.url}grown/", "defaults": {"paused": True}})
@@ -202,6 +205,7 @@ async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, serv
     await expect(page.locator("dialog")).to_have_count(0)
 
 
+@pytest.mark.slow
 async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, server: Server, node: Node) -> None:
     _, other = await node.post(routes.TASKS, {"url": f"{server.url}other", "paused": True})
     page = await watched.open("/tasks?add=")
@@ -224,6 +228,7 @@ async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, serve
     await expect(page.locator(f"[data-task='{other['id']}']")).to_contain_text("Paused")
 
 
+@pytest.mark.slow
 async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, server: Server, node: Node) -> None:
     server.files["pub/a.txt"] = "a"
     _, task = await node.post(routes.TASKS, {"url": f"{server.url}pub/"})
@@ -233,6 +238,7 @@ async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, ser
     await expect(page.locator(".ac-group-files .ac-file", has_text="Completed")).to_contain_text("a.txt")
 
 
+@pytest.mark.slow
 async def test_group_is_completed_without_its_failed_file(watched: Watched, server: Server, node: Node) -> None:
     server.files.update({"holes/[1].txt": GONE, "holes/1.txt": "good"})
     await node.post(routes.GROUPS, {"url": f"{server.url}holes/"})

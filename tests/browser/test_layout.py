@@ -65,6 +65,7 @@ async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: Bu
     watched.clean()
 
 
+@pytest.mark.slow
 async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     await watched.page.set_viewport_size({"width": 834, "height": 600})
     page = await watched.open("/tasks")
@@ -125,6 +126,7 @@ async def test_first_rows_need_no_scripts(watched: Watched, cluster: BusySite) -
     await expect(watched.page.get_by_text(name)).to_be_visible()
 
 
+@pytest.mark.slow
 async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
     await watched.page.route("**/cells.js", lambda route: route.abort(), times=1)
     await watched.page.goto(f"{watched.url}/tasks", wait_until="commit")

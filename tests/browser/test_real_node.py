@@ -148,6 +148,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
     assert contents(node.downloads / "series") == contents(series, "Season 5/*.mkv")
 
 
+@pytest.mark.slow
 async def test_finished_torrent_shows_all_its_files(watched: Watched, node: Node, series: Path, tmp_path: Path) -> None:
     async with swarm(series, tmp_path / "swarm") as seeded:
         _, task = await node.post("/tasks", {"url": seeded.url})

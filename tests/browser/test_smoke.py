@@ -136,6 +136,7 @@ async def test_lost_connections_are_reported_and_restored(cluster: BusySite, bro
         assert watched.outside == []
 
 
+@pytest.mark.slow
 async def test_page_continues_on_another_node(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
         webapp(tmp_path, cluster.url) as (url, app),

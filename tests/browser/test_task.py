@@ -150,6 +150,7 @@ async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, t
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_links_are_copied_without_the_clipboard_api(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     """Browsers only have it on https and localhost, not on a plain http address in the LAN."""
     row = await cluster.download("a.iso")

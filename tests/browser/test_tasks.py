@@ -267,6 +267,7 @@ async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tm
         watched.clean()
 
 
+@pytest.mark.slow
 async def test_actions_and_errors_fit_on_a_phone(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/tasks?show=downloading&sort=name")

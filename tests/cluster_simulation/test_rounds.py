@@ -35,6 +35,7 @@ def test_without_faults_everything_is_fetched_once() -> None:
         assert fleet.fetched[task_id] <= size * (1 + restarts) + slack
 
 
+@pytest.mark.slow
 def test_seed_is_reproducible() -> None:
     """Regardless of the iteration order of sets."""
     code = "from tests.cluster_simulation.test_rounds import event_log; print(event_log())"

@@ -327,6 +327,7 @@ async def test_open_node_answers_only_its_own_network() -> None:
         assert b" 200 " in (await text(DEFAULT_PORT, ask("/livez"), public))[:15]
 
 
+@pytest.mark.slow
 async def test_download_resumes_soon_after_an_address_change(lan: Lab) -> None:
     """Connections from the old address hang without an error. The partial data is kept."""
     lab = lan

@@ -94,6 +94,7 @@ async def test_nodes_join_by_address_and_survive_the_loss_of_the_first() -> None
         assert [path.read_bytes() for path in found] == [origin.body("/bytes/300000/file")]
 
 
+@pytest.mark.slow
 async def test_cluster_works_without_ipv4() -> None:
     """Unique local addresses only: they find each other, form one cluster, and download from one another's network."""
     async with Lab(hosts=3, ipv6_only=True) as lab:

@@ -105,6 +105,7 @@ async def test_user_moves_a_download() -> None:
         await tidy(lab, lab.hosts)
 
 
+@pytest.mark.slow
 async def test_source_dies_during_the_handoff() -> None:
     """The download restarts from zero on the target and completes."""
     async with lan() as (lab, origin):
@@ -145,6 +146,7 @@ async def test_target_dies_during_the_handoff() -> None:
         await tidy(lab, lab.hosts)
 
 
+@pytest.mark.slow
 async def test_file_that_changed_at_its_origin_is_not_spliced() -> None:
     async with lan() as (lab, origin):
         first = lab.hosts[0]

@@ -232,6 +232,7 @@ async def test_members_meet_while_a_stranger_announces_them_elsewhere(tmp_path: 
             await asyncio.gather(attack, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
     async with Lab(hosts=1) as lab:
         [host] = lab.hosts
@@ -262,6 +263,7 @@ async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
             await asyncio.gather(running, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_nodes_that_share_only_the_network_of_a_machine_work_together() -> None:
     """As containers in the host's network do."""
     async with Lab(hosts=1) as lab:

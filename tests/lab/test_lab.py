@@ -370,6 +370,7 @@ async def test_nothing_is_left_of_a_lab_that_ended(tmp_path: Path) -> None:
     traces.check_gone(made)
 
 
+@pytest.mark.slow
 async def test_nothing_is_left_when_the_holder_is_killed(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     traces = Traces(folder)
@@ -384,6 +385,7 @@ async def test_nothing_is_left_when_the_holder_is_killed(tmp_path: Path) -> None
             await lab.hosts[1].start()
 
 
+@pytest.mark.slow
 async def test_nothing_is_left_when_the_test_is_killed(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     traces = Traces(folder)

@@ -133,6 +133,7 @@ async def test_multi_node_clusters_stay_separate_until_merged() -> None:
         assert (await b.status())["problems"] == []
 
 
+@pytest.mark.slow
 async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
     """Two of three nodes die. Downloads continue, reads are stale, and writes fail with the names of the missing nodes.
 
@@ -210,6 +211,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         assert (await survivor.status())["problem_codes"] == ["attention.count"], "only the task that no node can take"
 
 
+@pytest.mark.slow
 async def test_cluster_recovered_during_a_partition_reunites() -> None:
     """Both sides accepted tasks after a premature `recover`. Nothing is lost, and removed tasks stay removed."""
     async with Lab(hosts=3) as lab:

@@ -295,6 +295,7 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
         assert origin.served[f"/bytes/{SIZE}/{untouched}"] == SIZE, "no byte was fetched twice"
 
 
+@pytest.mark.slow
 async def test_running_downloads_continue_without_any_quorum(grown: Lab) -> None:
     """Sides of two, two and one hosts: no side has a leader, and each host completes its own downloads."""
     lab = grown

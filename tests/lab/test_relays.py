@@ -81,6 +81,7 @@ async def test_relays_help_only_while_they_may_and_count_their_bytes(uplinks: Up
     assert all(0 < counted[host.name] <= uplinks.sent("big", host) + 10_000 for host in lab.hosts)
 
 
+@pytest.mark.slow
 async def test_download_survives_frozen_and_killed_relays(uplinks: Uplinks) -> None:
     one, other = uplinks.relays
     task_id = await uplinks.start("big")

@@ -76,6 +76,7 @@ async def test_nas_works_whatever_the_laptop_does() -> None:
         await accepts_changes(nas)
 
 
+@pytest.mark.slow
 async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> None:
     async with Lab(hosts=3) as lab:
         nas, desktop, visitor = lab.hosts

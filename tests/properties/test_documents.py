@@ -1,5 +1,6 @@
 """Untrusted documents: any bytes are parsed or refused with a message, using bounded resources."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ def spoiled(draw: st.DrawFn, good: bytes) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_bencode_round_trip(value: Bencodable) -> None:
     def plain(value: object) -> object:

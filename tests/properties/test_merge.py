@@ -71,6 +71,7 @@ def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list
         assert into.tasks[row.id].seq == row.seq  # existing tasks keep their position
 
 
+@pytest.mark.slow
 @given(histories, three)
 def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)

@@ -1,5 +1,6 @@
 """For any sequence of failures, a task ends after a bounded number of requests."""
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -35,6 +36,7 @@ FAILURES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @example(story=[STUCK, BUSY], jitter=0.5)
 @example(story=[BUSY, DOWN, DOWN], jitter=0.0)

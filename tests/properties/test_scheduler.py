@@ -317,6 +317,7 @@ def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
     assert not moved or max(moved.values()) == 1, "moved back and forth"
 
 
+@pytest.mark.slow
 @given(situations())
 @settings(max_examples=200)
 def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
@@ -333,6 +334,7 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
             assert to_text(why) != "Waiting to be assigned to a node."
 
 
+@pytest.mark.slow
 @given(situations())
 def test_batch_decision_places_as_many_tasks_as_single_steps(situation: Situation) -> None:
     other = Situation(restore(parts(take(situation.state))), list(situation.views.values()), situation.now)
@@ -343,6 +345,7 @@ def test_batch_decision_places_as_many_tasks_as_single_steps(situation: Situatio
     assert left[0] == left[1]
 
 
+@pytest.mark.slow
 @given(situations())
 def test_deciding_does_not_change_the_state(situation: Situation) -> None:
     before = dict(situation.state.tasks)
@@ -353,6 +356,7 @@ def test_deciding_does_not_change_the_state(situation: Situation) -> None:
         assert restored.decide() == situation.decide()
 
 
+@pytest.mark.slow
 @given(situations(), st.integers(0, 500_000))
 def test_scheduling_survives_a_clock_that_goes_back(situation: Situation, back: int) -> None:
     """Deciding at a later time moves due tasks into their lines permanently. That must not lose any."""

@@ -1,6 +1,7 @@
 """The state machine under any history of proposals."""
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
@@ -77,6 +78,7 @@ def test_snapshot_at_any_point_makes_no_difference(history: list[Step], cuts: se
     assert derived(again) == derived(straight)
 
 
+@pytest.mark.slow
 @given(histories, st.sets(st.integers(0, 40), max_size=5))
 def test_reading_the_queue_changes_nothing(history: list[Step], looks: set[int]) -> None:
     """Only the leader reads the queue, and the replicas must not diverge because of that."""
@@ -93,6 +95,7 @@ def test_reading_the_queue_changes_nothing(history: list[Step], looks: set[int])
     assert derived(leader) == derived(follower)
 
 
+@pytest.mark.slow
 @given(histories)
 def test_repeating_the_whole_log_changes_nothing(history: list[Step]) -> None:
     witness = run(history)

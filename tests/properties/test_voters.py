@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 import msgspec
+import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
@@ -89,6 +90,7 @@ def test_every_step_is_allowed(nodes: list[PeerStatus]) -> None:
             assert node != LEADER and by_name[node].voter and present(by_name[node])
 
 
+@pytest.mark.slow
 @given(clusters())
 def test_crashes_never_reduce_three_or_five_voters(nodes: list[PeerStatus]) -> None:
     nodes = [msgspec.structs.replace(s, member=True, vote_released=False, machine="server") for s in nodes]
@@ -96,6 +98,7 @@ def test_crashes_never_reduce_three_or_five_voters(nodes: list[PeerStatus]) -> N
         assert sum(s.voter for s in nodes) not in (3, 5)
 
 
+@pytest.mark.slow
 @given(clusters())
 def test_node_order_does_not_matter(nodes: list[PeerStatus]) -> None:
     assert next_voter_change(LEADER, nodes) == next_voter_change(LEADER, sorted(nodes, key=lambda s: s.node))

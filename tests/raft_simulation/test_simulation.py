@@ -77,6 +77,7 @@ def test_seed_is_reproducible(profile: str) -> None:
     assert traces == re.findall(r"seed \d+ \w+ trace \w+", again.stdout)
 
 
+@pytest.mark.slow
 def test_verbosity_does_not_change_the_schedule() -> None:
     silent = simulate("1", "--profile", "three", "--seed", "5", "--jobs", "1", "--traces")
     known = simulate("--profile", "three", "--seed", "5", "-vv")

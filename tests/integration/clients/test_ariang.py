@@ -39,6 +39,7 @@ async def test_global_proxy_is_used_until_it_is_cleared(server: Server, web: Ori
         assert set(proxy.hosts) == {"only-the-proxy-knows.test"}
 
 
+@pytest.mark.slow
 async def test_global_tracker_finds_the_peers_of_a_bare_magnet_link(server: Server, tmp_path: Path) -> None:
     files = random_files(["linux.iso"])
     async with swarm_of(files, tmp_path) as swarm:
@@ -111,6 +112,7 @@ async def test_retry_repeats_the_chosen_link_with_its_secrets(server: Server) ->
         assert downloaded(server.folder) == {"second.bin": b"second-secret for second"}
 
 
+@pytest.mark.slow
 async def test_clearing_the_list_all_the_time_loses_no_file(server: Server, web: Origin) -> None:
     files = random_files(f"part{number}.rar" for number in range(8))
     for name, content in files.items():

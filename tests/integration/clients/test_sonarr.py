@@ -104,6 +104,7 @@ async def test_torrent_is_imported_while_it_seeds_and_removed_at_its_ratio(serve
     assert downloaded(server.folder) == files
 
 
+@pytest.mark.slow
 async def test_torrent_is_imported_from_the_right_folder_if_its_name_is_taken(server: Server, tmp_path: Path) -> None:
     files = random_files(["Pack/E01.mkv", "Pack/E02.mkv"])
     other = server.folder / "Pack" / "other.nfo"

@@ -47,6 +47,7 @@ def hours_ahead(moment: str) -> int:
     return round((datetime.fromisoformat(moment).timestamp() - time.time()) / HOUR_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3])
 async def test_one_wrong_clock_sets_no_deadline(tmp_path: Path, count: int) -> None:
     async with nodes.cluster(tmp_path, count, programs=[PROGRAM] * count) as cluster, origin.serving() as server:

@@ -99,6 +99,7 @@ async def test_sixty_downloads_over_three_nodes(tmp_path: Path) -> None:
         assert all(total == totals[0] for total in totals), "all nodes agree"
 
 
+@pytest.mark.slow
 async def test_leader_killed_while_downloads_run(tmp_path: Path) -> None:
     """A new leader dispatches the rest, other nodes finish the dead node's downloads, and the old leader rejoins."""
     content = await tree.cached_tree(30, total=60 * MB, largest=8 * MB, seed=2)

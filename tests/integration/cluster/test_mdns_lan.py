@@ -212,6 +212,7 @@ def test_address_change_is_detected_without_a_goodbye(lan: tuple[Host, Host]) ->
         watching.end()
 
 
+@pytest.mark.slow
 def test_discovery_works_without_ipv4(lan: tuple[Host, Host]) -> None:
     """First with only link-local addresses, then with assigned ones. The bridges keep their IPv4 addresses."""
     for number, host in enumerate(lan, 1):
@@ -229,6 +230,7 @@ def test_discovery_works_without_ipv4(lan: tuple[Host, Host]) -> None:
         second.end()
 
 
+@pytest.mark.slow
 def test_duplicate_node_id_is_reported_on_both_machines(lan: tuple[Host, Host]) -> None:
     with nodes((lan[0], A, B, "::"), (lan[1], A, B, "::")) as (first, second):
         first.reads(duplicate_ids=["10.77.0.2:8000"])

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 SIZE = 6_000_000
 
 
+@pytest.mark.slow
 async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path / "nodes", 2) as cluster, serving() as origin:
         one, two = cluster.nodes

@@ -55,6 +55,7 @@ async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_pa
         assert "offline" not in await run(laptop, "status")
 
 
+@pytest.mark.slow
 async def test_node_that_is_removed_before_its_reset_leaves_no_partial_file(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as web:
         nas = await cluster.leader()

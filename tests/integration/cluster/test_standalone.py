@@ -136,6 +136,7 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         assert len((await other.get(f"/history?task={small}&kind=task_completed"))[1]) == 1
 
 
+@pytest.mark.slow
 async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 2, slots=6) as cluster, origin.serving() as server:
         nas = await cluster.leader()
@@ -193,6 +194,7 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
         await gone(*own_files)
 
 
+@pytest.mark.slow
 async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as server:
         nas = await cluster.leader()

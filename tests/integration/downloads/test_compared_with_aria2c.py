@@ -40,6 +40,7 @@ async def run_aria2c(folder: Path, *sources: str | Path) -> None:
         assert await aria2c.wait(timeout=60) == 0
 
 
+@pytest.mark.slow
 async def test_servers_that_expect_the_requests_of_plain_aria2c(tmp_path: Path) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 1, slots=len(SERVERS)) as cluster:
         [node] = cluster.nodes

@@ -135,6 +135,7 @@ async def test_files_of_another_node_are_read_without_a_leader(tmp_path: Path) -
         assert (await reader.get(path))[1]["online"]
 
 
+@pytest.mark.slow
 async def test_files_of_a_node_that_returns_without_a_leader_are_read(tmp_path: Path) -> None:
     async with origin.serving() as web, nodes.cluster(tmp_path, 4) as cluster:
         leader, holder, [reader, voter] = await by_role(cluster)

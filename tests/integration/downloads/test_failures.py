@@ -52,6 +52,7 @@ def node(tmp_path: Path) -> Node:
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["API", "other nodes"])
 async def test_port_taken(node: Node, which: str) -> None:
     port = node.port if which == "API" else node.port + 1
@@ -103,6 +104,7 @@ async def test_data_folder_in_use(node: Node, tmp_path: Path) -> None:
         await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -226,6 +228,7 @@ async def test_no_space_left(tmp_path: Path) -> None:
             await node.stop()
 
 
+@pytest.mark.slow
 async def test_download_moves_off_a_filling_disk(tmp_path: Path) -> None:
     """The download is handed off with its partial data before space runs out."""
     content = tmp_path / "content"
@@ -286,6 +289,7 @@ async def test_task_waits_with_a_reason_if_the_disk_is_full(tmp_path: Path) -> N
             await node.stop()
 
 
+@pytest.mark.slow
 async def test_node_exits_with_the_reason_if_its_log_is_not_writable(node: Node) -> None:
     """The node must not acknowledge writes that it can't store. Earlier writes survive the restart."""
     await node.start("--no-mdns")

@@ -58,6 +58,7 @@ async def result_after(cluster: Cluster, task: str, action: str, body: Any = Non
     return cluster.path(done)
 
 
+@pytest.mark.slow
 async def test_page_of_a_one_time_link_is_kept_after_a_restart(cluster: Cluster, origin: Origin) -> None:
     origin.put("/get.zip", PAGE, "text/html")
     failed = await taken_for_page(cluster, origin.url("/get.zip", quota=1, disposition="once.zip"))

@@ -54,6 +54,7 @@ async def test_truncated_transfers_fail_after_max_attempts(tmp_path: Path) -> No
         assert "should have 300,000 bytes" in other["error_message"], other["error_message"]
 
 
+@pytest.mark.slow
 async def test_server_outage_fails_no_download(tmp_path: Path) -> None:
     """All three nodes lose the server, and continue when it is back."""
     async with serving() as origin, nodes.cluster(tmp_path, 3, slots=1) as cluster:
@@ -133,6 +134,7 @@ async def assert_resumes_after_relink(cluster: nodes.Cluster, origin: Origin, ta
     assert origin.served[new] < 6_500_000, "it was resumed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", [None, "/bytes/64/expired.txt"])
 async def test_expired_link_keeps_the_bytes_of_a_paused_download(tmp_path: Path, to: str | None) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:

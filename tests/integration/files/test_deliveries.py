@@ -8,6 +8,7 @@ from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
+import pytest
 import pytest_asyncio
 from aiohttp import test_utils
 from aiohttp import web as aiohttp_web
@@ -194,6 +195,7 @@ async def test_file_that_is_taken_away_is_delivered_once(cluster: Cluster, web: 
     assert (task["status"], task["delivering"], web.served["/taken"]) == ("completed", False, 7)
 
 
+@pytest.mark.slow
 async def test_deliveries_wait_for_their_node_without_taking_slots(cluster: Cluster, web: Origin) -> None:
     a, b, _ = cluster.nodes
     urls = [web.url(f"/bytes/300000/{number}") for number in range(12)]
@@ -290,6 +292,7 @@ async def test_target_that_has_had_the_file_does_not_get_it_again(cluster: Clust
     assert [content_of(node.downloads / "imported") for node in (a, b)] == [None, None]
 
 
+@pytest.mark.slow
 async def test_slow_transfers_hold_up_no_delivery(cluster: Cluster, web: Origin) -> None:
     a, b, c = cluster.nodes
     async with changed(a, f"/nodes/{a.name}", upload_limit=(20_000, 0)):

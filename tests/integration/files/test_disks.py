@@ -133,6 +133,7 @@ async def delete(task: Any, node: Node, folder: Path) -> None:
     await until(lambda: not user_files(folder), "all files are deleted", timeout=PATIENCE_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 async def test_download_gets_names_that_the_disk_accepts(cluster: Cluster, album: dict[str, Any], place: str) -> None:
     node, folder = cluster.node(PLACES[place][0]), Path(PLACES[place][1], "downloaded")

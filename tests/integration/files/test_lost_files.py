@@ -54,6 +54,7 @@ async def count_only_copies(node: Node, asked: Node) -> int:
     return drained["only_copies"]["count"] if drained["only_copies"] else 0
 
 
+@pytest.mark.slow
 async def test_drain_notices_that_the_other_copy_is_gone(cluster: Cluster, web: Origin) -> None:
     a, b, _ = cluster.nodes
     for name in ("deleted-1", "deleted-2", "unmounted"):

@@ -155,6 +155,7 @@ async def test_history_has_status_and_end_of_output_but_not_the_command(site: Si
         assert "private words" not in str(await node.get(path))
 
 
+@pytest.mark.slow
 async def test_crash_standalone_mode_and_a_new_setting_repeat_nothing(site: Site) -> None:
     leader = await site.cluster.leader()
     [other] = [node for node in site.cluster.nodes if node is not leader]

@@ -82,6 +82,7 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     assert content(tmp_path / "trip") == files
 
 
+@pytest.mark.slow
 async def test_get_skips_a_namesake_that_has_lost_its_file(site: Site) -> None:
     add = ["add", site.publish("single", {"twice": "1"}) + "twice", "--node", site.node.name, "--wait"]
     await site.run(*add)
@@ -146,6 +147,7 @@ async def test_link_to_a_folder_is_offered(site: Site) -> None:
     assert b"[y/N]" in err and content(site.node.downloads / "offered") == {"a": "1"}
 
 
+@pytest.mark.slow
 async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Site) -> None:
     link = site.publish("spared", {"a": (slow := "1" * 1_000_000), "single": "3"})
     await site.run("add", f"{link}single", "--node", site.other.name, "--wait")
@@ -174,6 +176,7 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
     assert content(site.node.downloads / "spared") == {"a": slow}
 
 
+@pytest.mark.slow
 async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_path: Path) -> None:
     link = site.publish("links", {"a": "1"})
     ran = await site.run("add", "--group", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)

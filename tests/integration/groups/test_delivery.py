@@ -255,6 +255,7 @@ async def test_draining_target_gets_no_new_group_and_no_replaced_file_stays(clus
     await source.kept_by(1, cluster.nodes)
 
 
+@pytest.mark.slow
 async def test_nodes_that_share_a_folder_count_as_one(cluster: Cluster, source: Source) -> None:
     a = cluster.nodes[0]
     source.files |= {f"{n}/file": bytes(n) for n in range(30)}
@@ -276,6 +277,7 @@ async def test_folder_is_whole_elsewhere_if_a_keeper_is_drained_halfway(cluster:
         await ask(a, "POST", f"/nodes/{keeper.name}/undrain")
 
 
+@pytest.mark.slow
 async def test_copies_stay_together_after_a_sync_and_the_loss_of_the_leader(cluster: Cluster, source: Source) -> None:
     a = cluster.nodes[0]
     source.files |= {f"many/{n}": bytes(n) for n in range(20)}

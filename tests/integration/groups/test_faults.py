@@ -240,6 +240,7 @@ async def test_another_keeper_takes_over_with_what_it_has_followed(cluster: Clus
     assert source.requests == {"059.bin": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["other bytes", "gone"])
 async def test_keeper_that_was_off_keeps_its_version_and_passes_it_on(
     cluster: Cluster, source: Source, change: str

@@ -46,6 +46,7 @@ async def contents_by_wget(url: str, folder: Path) -> set[bytes]:
     return {content for content in files_in(folder).values() if not content.startswith(b"<html>")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SITES)
 async def test_site_gives_the_files_that_wget_gets(cluster: Cluster, tmp_path: Path, kind: str) -> None:
     async with scripted(SITES[kind]) as server:

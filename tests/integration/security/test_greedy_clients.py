@@ -113,6 +113,7 @@ async def check_others_are_served(site: Site) -> None:
     assert (await site.other.get("/status"))[0] == 200, "the command line has the same address as the web app"
 
 
+@pytest.mark.slow
 async def test_reader_of_many_files_in_the_web_app_is_refused_alone(site: Site) -> None:
     path = f"/ui/files/{site.task}/1"
     with Host("127.0.0.2") as greedy:
@@ -255,6 +256,7 @@ async def test_requests_that_wait_for_a_thread_do_not_load_their_torrent(tmp_pat
             assert process.memory_info().rss - before < 200_000_000
 
 
+@pytest.mark.slow
 async def test_rpc_lists_all_files_although_it_waits_for_a_thread(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
@@ -364,6 +366,7 @@ async def test_pings_of_a_visitor_who_does_not_read_get_no_answer(site: Site) ->
         assert len(await reader.read()) < 0.9 * len(pings)
 
 
+@pytest.mark.slow
 async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
     for path in ("/_nicegui_ws/socket.io/?EIO=4&transport=polling", "/settings"):
 

@@ -76,6 +76,7 @@ async def test_unexpected_error_stays_with_its_task(tmp_path: Path) -> None:
         assert cluster.living() == cluster.nodes
 
 
+@pytest.mark.slow
 async def test_hung_node_exits_with_a_traceback_and_a_stopped_one_does_not(tmp_path: Path) -> None:
     async def hang(number: signal.Signals, function: str) -> None:
         async with nodes.cluster(tmp_path / function, 1, programs=[FAULTY], env={"HANG_S": str(HANG_S)}) as cluster:
@@ -133,6 +134,7 @@ def web_seeded(seed: str, name: str, paths: list[list[bytes]]) -> str:
     return base64.b64encode(torrent.bencode({"info": info, "url-list": seed})).decode()
 
 
+@pytest.mark.slow
 async def test_worst_accepted_files_can_be_read_copied_and_deleted(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -81,6 +81,7 @@ async def test_interrupted_run_stops_its_node_and_says_only_that(
     assert "Downloads continue" not in output and "Traceback" not in output
 
 
+@pytest.mark.slow
 async def test_run_uses_a_running_node_unless_it_has_options_for_one(tmp_path: Path, web: Origin) -> None:
     url = web.url("/bytes/1000/x.iso")
     async with run(tmp_path, "--dir", f"{tmp_path}/first") as node:

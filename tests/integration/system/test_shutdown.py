@@ -48,6 +48,7 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
         assert site.served[f"/bytes/{SIZE}/half"] < SIZE * 1.25, "the download resumed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [SIGTERM, SIGINT])
 async def test_repeated_signals_still_stop_gracefully(number: Signals, tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1, programs=[nodes.UNFORKED]) as cluster:
@@ -60,6 +61,7 @@ async def test_repeated_signals_still_stop_gracefully(number: Signals, tmp_path:
         assert await node.process.family() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["event=starting", 'event="aria2 started"', 'event="creating cluster"'])
 async def test_signal_during_startup_stops_gracefully(moment: str, tmp_path: Path) -> None:
     node = Node("early", tmp_path, "stopping")

@@ -100,6 +100,7 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
     assert "out of contact with the leader" in shown(scene, 100, 26)[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [20, 40, 79, 80, 120, 300])
 @pytest.mark.parametrize("height", [3, 8, 24, 60])
 async def test_dashboard_fits_any_window(scene: DashboardState, width: int, height: int) -> None:
