@@ -104,12 +104,3 @@ class HubClient:
                 process.kill()
                 await process.communicate()
         return Ran(process.returncode or 0, out.decode(), err.decode())
-
-
-async def files_in(folder: Path) -> dict[str, bytes]:
-    """Return the content of a snapshot by path, following its links."""
-
-    def read() -> dict[str, bytes]:
-        return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-
-    return await asyncio.to_thread(read)
