@@ -31,6 +31,7 @@ nav:
   - Download:
       - web-ui.md
       - copies.md
+      - models.md
       - folders.md
       - torrents.md
       - servers.md

@@ -37,6 +37,7 @@ REFERENCE_PAGES = [
         "limits",
         "servers",
         "copies",
+        "models",
         "folders",
         "torrents",
         "monitoring",

@@ -21,7 +21,6 @@ from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import FINAL, GroupSpec, Priority, Task, TaskSpec, spec_hash
 from ariacluster.domain.task_validation import validate_task
-from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -156,9 +155,7 @@ class MirrorDownloads:
         best = max(usable, key=rank)
         if best.free < size:
             free = format_size(max(0, best.free))
-            raise NotEnoughSpace(
-                message("mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
-            )
+            raise NotEnoughSpace("mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
         return best.id
 
     async def _submit(self, spec: TaskSpec, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:

@@ -46,6 +46,7 @@ DOWNLOADS = PUBLIC | {
     "POST /tasks/{id}/share", "DELETE /tasks/{id}/share", "POST /tasks/{id}/move", "POST /tasks/{id}/relink",
     "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
     "GET /groups/hub", "POST /groups", "POST /groups/preview", "POST /groups/{id}/sync",
+    "GET /hf/api/{path}", "POST /hf/api/{repository}/paths-info/{revision}", "GET /hf/{repository}/resolve/{path}",
 }  # fmt: skip
 OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock", "POST /login/links"}
 
