@@ -26,6 +26,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.neede
 
 SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example", "huggingface.co")
 CONTENT = bytes(range(256)) * 4096
+COMMIT = "1110a243fdf4706b3f48f1d95db1a4f5529b4d41"
 REFERENCE_PAGES = [
     f"docs/{name}.md"
     for name in (
@@ -128,7 +129,7 @@ class Home:
             if request.path.startswith("/api/models/"):
                 lfs = {"oid": hashlib.sha256(CONTENT).hexdigest(), "size": len(CONTENT)}
                 tree = [{"type": "file", "path": "Q4_K_M.gguf", "oid": "b" * 40, "size": len(CONTENT), "lfs": lfs}]
-                return web.json_response(tree if "/tree/" in request.path else {"sha": "a" * 40})
+                return web.json_response(tree if "/tree/" in request.path else {"sha": COMMIT})
             if "-page-" in request.path:
                 return web.Response(text="<html>Sign in", content_type="text/html")
             return web.Response(status=404) if "failed" in request.path else web.FileResponse(file)
@@ -257,6 +258,7 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         assert "=" not in node.output, "no structured log in a terminal"
         await asyncio.gather(home.start_node(home.nas), home.start_node(home.workstation))
         await terminal.run("source .venv/bin/activate")
+        await terminal.run(commands.pop(2))  # It sets `HF_ENDPOINT` to this cluster, which `add` must ignore.
         for command, holders in zip(commands, (1, 3, 2), strict=True):
             output = await run_example(terminal, f"{command} --watch")
             assert len(set(re.findall(r"  (\w+):/", output))) >= holders, output
@@ -322,7 +324,8 @@ async def test_examples_of_the_reference(home: Home) -> None:
 
     with_output = {command: page for page in REFERENCE_PAGES for command in outputs_of(page)}
     others = [command for page in REFERENCE_PAGES for command in commands_of(page)]
-    for command in dict.fromkeys([*with_output, *others]):
+    exports = [command for command in commands_of("docs/models.md") if command.startswith("export ")]
+    for command in dict.fromkeys([*exports, *with_output, *others]):
         if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
         if "ariacluster task " in command and " photos" not in command:

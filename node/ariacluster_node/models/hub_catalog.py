@@ -75,17 +75,24 @@ class HubCatalog:
         await asyncio.wait([lookup], timeout=ABSENT_HUB_WAIT_S if self._is_hub_absent else HUB_WAIT_S)
         self._is_hub_absent |= not lookup.done()
         if not lookup.done() or lookup.exception():
-            async for commit in self._known.commits_of(name):
-                if await self._can_answer(commit, name.path) if needs_file else commit.is_whole:
-                    return commit
+            commits = [commit async for commit in self._known.commits_of(name)]
+            known = next((commit for commit in commits if commit.is_whole), None)
+            if needs_file:
+                known = await self._commit_for_file(commits, known, name.path)
+            if known:
+                return known
         return await asyncio.shield(lookup)
 
-    async def _can_answer(self, commit: Commit, path: str) -> bool:
-        """Return whether a group has the file, or the commit is known to have none at this path."""
-        if file := commit.files.get(path):
+    async def _commit_for_file(self, commits: list[Commit], latest: Commit | None, path: str) -> Commit | None:
+        """Return the first commit whose file a group has, or the `latest` whole one if that has no such file."""
+        for commit in commits:
+            file = commit.files.get(path)
             # Clients never ask for the bytes of an empty file, so no download of the mirror has one.
-            return file.size == 0 or bool(await self._known.places_of(commit.repository, file))
-        return commit.is_whole
+            if file and (file.size == 0 or await self._known.places_of(commit.repository, file)):
+                return commit
+            if commit is latest and file is None:
+                return commit
+        return None
 
     async def check_access(self, commit: Commit, file: Entry) -> None:
         """Raise the hub's refusal if the repository is gated. Anybody may list such a one."""

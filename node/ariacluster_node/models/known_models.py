@@ -45,7 +45,7 @@ def oid_of(entry: Entry) -> str:
 
 async def by_path(entries: Iterable[Entry], hub: str) -> dict[str, Entry]:
     """Return the entries by their paths in the repository. On the disk, a file may have another one."""
-    return {parse_address(entry.url, hub).path: entry async for entry in in_turns(entries) if not entry.is_dropped}
+    return {parse_address(entry.url, hub).path: entry async for entry in in_turns(entries)}
 
 
 class KnownModels:
@@ -87,11 +87,16 @@ class KnownModels:
             spec = _spec_of(group)
             if name.revision not in (link.revision, spec.revision, *spec.refs):
                 continue
-            files: dict[str, Entry] = {}
-            for digest in [spec.tree] if spec.tree else spec.listing.pages:
-                files |= await by_path(await self._entries(digest), link.hub)
-            if files:
+            entries = await self._entries(spec.tree) if spec.tree else await self._selected_entries(spec)
+            if files := await by_path(entries, link.hub):
                 yield Commit(name._replace(revision=spec.revision, path=""), files, is_whole=bool(spec.tree))
+
+    async def _selected_entries(self, spec: GroupSpec) -> list[Entry]:
+        """Return the entries of the first page that are files of the group's commit."""
+        if spec.is_mixed or not spec.listing.pages:
+            return []
+        entries = enumerate(await self._entries(spec.listing.pages[0]), 1)
+        return [entry for number, entry in entries if not entry.is_dropped and number not in spec.gone]
 
     async def _page(self, digest: str) -> dict[str, tuple[int, Entry]]:
         page = self._pages.pop(digest, {})
