@@ -691,7 +691,7 @@ AttemptCommand = RecordDocument | HandoffDone | Start | Fail | Release | Withdra
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
     | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
-    | SetCheckpoint | RecordDocument | Sync
+    | SetCheckpoint | RecordDocument | Sync | RecordSyncCheck
 )  # fmt: skip
 """Commands that change one task."""
 
@@ -723,7 +723,6 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
     | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
-    | RecordSyncCheck
 )  # fmt: skip
 
 OLDEST_COMMAND_VERSION = 2

@@ -30,6 +30,10 @@ async def url() -> AsyncIterator[str]:
             yield f"http://127.0.0.1:{taken.getsockname()[1]}"
 
 
+OTHER_PROTOCOLS = (paths.JSON_RPC, paths.XML_RPC, paths.HUB_MIRROR + "/")
+"""aria2 and Hugging Face describe these."""
+
+
 async def test_description_matches_the_routes() -> None:
     site = FakeSite()
     [node] = await site.up("m")
@@ -39,7 +43,7 @@ async def test_description_matches_the_routes() -> None:
         for route in app.router.routes()
         if route.resource and route.method.lower() in METHODS
         for path in _plain(route.resource.canonical)
-        if path != "/" and not path.startswith((NOT_FOR_PEOPLE, paths.JSON_RPC, paths.XML_RPC, paths.DOCS + "/"))
+        if path != "/" and not path.startswith((NOT_FOR_PEOPLE, *OTHER_PROTOCOLS, paths.DOCS + "/"))
     }
     described = {(method, path) for path, methods in document()["paths"].items() for method in methods}
     assert served == described
