@@ -99,6 +99,10 @@ async def _holding_back(reading: "_Reading", block: bytes | None) -> AsyncGenera
         if block is None and len(held) > 1:
             yield held[:1]
             held = held[1:]
+        elif block is not None and len(block) >= HELD_BYTES:
+            # A large block is held as a whole, because cutting it would copy it.
+            yield held
+            held = block
         elif block is not None:
             pending = held + block
             held = pending[-HELD_BYTES:]
