@@ -72,9 +72,14 @@ class HubFolder(NamedTuple):
         return f"{self.hub}{prefix}/{self.id}/{view}/{revision}/{path}".removesuffix("/")
 
 
+def normalize_hub(address: str) -> str:
+    """Return the address of a hub as links have it: with its host in lower case, and without a slash at its end."""
+    return re.sub(r"\A\w+://[^/@]*(?=/|\Z)", lambda server: server[0].lower(), address.strip().rstrip("/"))
+
+
 def validate_hub(address: str, field: str) -> str:
-    """Return the address of a hub without a slash at its end; empty stays empty. Raises `InvalidInput`."""
-    address = address.strip().rstrip("/")
+    """Return the normalized address of a hub; empty stays empty. Raises `InvalidInput`."""
+    address = normalize_hub(address)
     # A login is refused, because settings are shown.
     if address and not (re.fullmatch(r"https?://[^\s@?#]+", address) and split(address).host):
         raise InvalidInput("input.expected", expected="https://HOST[/PATH]", field=field)

@@ -35,6 +35,10 @@ def strip_port(host: str) -> str:
     return (parts.hostname or "").rstrip(".").lower()
 
 
+CONTAINER_HOSTS = ("host.docker.internal", "host.containers.internal")
+"""Containers of Docker and Podman reach their machine under these names. No website can have one."""
+
+
 class KnownHosts:
     """The names under which browsers may open this machine: IP addresses, `localhost`, its host name and `names`.
 
@@ -56,7 +60,7 @@ class KnownHosts:
             # With a dot at its end, a resolver may ask the network for `localhost`.
             is_localhost = host.lower().partition(":")[0] == "localhost"
             return is_localhost or name in self._names or allowed_networks.contains(allowed_networks.LOCALHOST, name)
-        if _is_address(name):
+        if _is_address(name) or name in CONTAINER_HOSTS:
             return True
         known = self._names | {"localhost", strip_port(socket.gethostname())}
         label, _, domain = name.partition(".")

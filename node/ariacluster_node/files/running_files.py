@@ -122,7 +122,7 @@ class RunningGroupFile(RunningFile):
             return next_gap(pieces, detail.piece_length, detail.files[0], offset)
         rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(group.id, number))
         row = rows.get(number)
-        if row and row.path and row.changed_at == self._entry.changed_at:
+        if row and row.path and (row.changed_at, row.attempt) == (self._entry.changed_at, group.attempt):
             return self._entry.length
         if (row and row.error) or not self._replica.is_assigned_here(group):
             raise self._stopped()

@@ -274,11 +274,12 @@ class TaskFiles:
         return FileContent(name, entry.length, 0, etag, file, running)
 
     async def _open_running_group_file(self, group: Task, index: int) -> FileContent | None:
-        """Open a file that aria2 is downloading, unless this folder has an earlier version of it."""
-        if not self._replica.is_assigned_here(group) or await self._has_published(group, index):
-            return None
+        """Open a file that aria2 is downloading, unless this folder has an intact earlier version of it."""
         detail = await self._downloader.detail(file_gid(group.id, index))
-        if detail is None or not detail.files[0].length:
+        if detail is None or not detail.files[0].length or not self._replica.is_assigned_here(group):
+            return None
+        row = (await self.rows(group, range(index, index + 1), self._replica.node_id)).get(index)
+        if row and row.file.path and not row.fault:
             return None
         [entry] = detail.files
         file = await self._stored_files.open_partial(group.id, entry.path)
@@ -382,12 +383,10 @@ class TaskFiles:
         """Raise `NotFound` unless this node has published a file with this number."""
         if task.listing is None:
             _check_number(task, index, task.result.file_count if task.result else 0, field)
-        elif not await self._has_published(task, index):
+            return
+        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(task.id, index))
+        if index not in rows or not rows[index].path:
             raise NotFound("group.no_file", name=name_of(task), index=index, field=field)
-
-    async def _has_published(self, group: Task, index: int) -> bool:
-        rows = await self._stored_files.from_manifests(lambda manifests: manifests.files_of(group.id, index))
-        return index in rows and bool(rows[index].path)
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.result is None:

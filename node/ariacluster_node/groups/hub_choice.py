@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from ariacluster.domain.hub_links import DEFAULT_HUB
+from ariacluster.domain.hub_links import DEFAULT_HUB, normalize_hub
 from ariacluster.domain.member import Member
 from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of, is_this_machine
@@ -28,7 +28,7 @@ class HubChoice:
     def address(self, requested: str = "") -> str:
         """Return the address of the hub to ask, without a slash at its end."""
         for candidate in (requested, self.replica.state.settings.hf_endpoint, self.default_hub):
-            address = candidate.strip().rstrip("/")
+            address = normalize_hub(candidate)
             if address and not self.is_own_mirror(address):
                 return address
         return DEFAULT_HUB

@@ -75,7 +75,7 @@ class HubCatalog:
         await asyncio.wait([lookup], timeout=ABSENT_HUB_WAIT_S if self._is_hub_absent else HUB_WAIT_S)
         self._is_hub_absent |= not lookup.done()
         if not lookup.done() or lookup.exception():
-            commits = [commit async for commit in self._known.commits_of(name)]
+            commits = await self._known.commits_of(name)
             known = next((commit for commit in commits if commit.is_whole), None)
             if needs_file:
                 known = await self._commit_for_file(commits, known, name.path)

@@ -1,13 +1,13 @@
 """What the cluster has of a repository: the commits that its groups describe, and the groups that list a file."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder, parse_address
 from ariacluster.domain.listing import Entry, numbers_of_page
-from ariacluster.domain.task import GroupSpec, Task, TaskState
+from ariacluster.domain.task import GroupSpec, Task
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import in_turns
@@ -59,14 +59,18 @@ class KnownModels:
         """By the digest of a page: its entries with their offsets in it, each under its link and its oid."""
 
     def groups_of(self, repository: HubFolder) -> list[tuple[Task, HubFolder]]:
-        """Return the groups of a repository with what their links name, whatever their revisions. The latest comes first."""
+        """Return the groups of a repository with what their links name, whatever their revisions. The latest comes first.
+
+        A repository may have several names, such as `gpt2` and `openai-community/gpt2`, so groups of its commit count, too.
+        """
         state, wanted_id = self._replica.state, repository.id.lower()
         found = []
         for group in (state.tasks[task_id] for task_id in state.groups):
-            if wanted_id not in "".join(group.spec.urls).lower():
+            is_same_commit = _spec_of(group).revision == repository.revision
+            if not is_same_commit and wanted_id not in "".join(group.spec.urls).lower():
                 continue
             link = genuine_repository(group, state, self._default_hub)
-            if link and (link.kind, link.id.lower()) == (repository.kind, wanted_id):
+            if link and (is_same_commit or (link.kind, link.id.lower()) == (repository.kind, wanted_id)):
                 found.append((group, link))
         return sorted(found, key=lambda pair: -_spec_of(pair[0]).listing.listed_at)
 
@@ -80,16 +84,28 @@ class KnownModels:
                     places.append(Place(group, numbers_of_page(index)[found[0]], found[1]))
         return places
 
-    async def commits_of(self, name: HubFolder) -> AsyncIterator[Commit]:
-        """Yield the commits that the groups have for a revision: those of completed groups first, and of them the latest."""
-        groups = sorted(self.groups_of(name), key=lambda pair: pair[0].state is not TaskState.COMPLETED)
-        for group, link in groups:
+    async def commits_of(self, name: HubFolder) -> list[Commit]:
+        """Return the commits that the groups have for a revision, the most useful first.
+
+        That is the latest one, unless it lacks a file that another one has. A program may have read only its README.
+        """
+        commits = []
+        finished: set[str] = set()
+        for group, link in self.groups_of(name):
             spec = _spec_of(group)
-            if name.revision not in (link.revision, spec.revision, *spec.refs):
-                continue
-            entries = await self._entries(spec.tree) if spec.tree else await self._selected_entries(spec)
-            if files := await by_path(entries, link.hub):
-                yield Commit(name._replace(revision=spec.revision, path=""), files, is_whole=bool(spec.tree))
+            if group.result:
+                for digest in spec.listing.pages:
+                    finished.update(await self._page(digest))
+            if name.revision in (link.revision, spec.revision, *spec.refs):
+                entries = await self._entries(spec.tree) if spec.tree else await self._selected_entries(spec)
+                if files := await by_path(entries, link.hub):
+                    commits.append(Commit(name._replace(revision=spec.revision, path=""), files, bool(spec.tree)))
+
+        def paths_at_hand(commit: Commit) -> set[str]:
+            return {path for path, entry in commit.files.items() if (oid_of(entry) or entry.url) in finished}
+
+        used_paths = set[str]().union(*map(paths_at_hand, commits))
+        return sorted(commits, key=lambda commit: len((used_paths & commit.files.keys()) - paths_at_hand(commit)))
 
     async def _selected_entries(self, spec: GroupSpec) -> list[Entry]:
         """Return the entries of the first page that are files of the group's commit."""

@@ -13,14 +13,15 @@ from typing import NamedTuple
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NotEnoughSpace, Unavailable
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.models.known_models import Commit, KnownModels, Place
-from ariacluster_node.models.mirror_downloads import MirrorDownloads
+from ariacluster_node.models.mirror_downloads import MirrorDownloads, UntrustedHub
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
@@ -39,8 +40,7 @@ MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
 PROBE_TIMEOUT_S = 3.0
 """The time until the next node is asked. One that has lost its power doesn't refuse a request."""
 
-CANCELED_FOR_MS = 30_000
-"""Clients resume by themselves within this time, and must not restart a download that the user has just canceled."""
+_NO_ROW = FileRow(ManifestFile(name="", size=0, modified=0))
 
 
 class WrongContent(Unavailable):
@@ -123,8 +123,8 @@ class _Reading:
         self._blocks: asyncio.Queue[bytes | Exception] = asyncio.Queue(maxsize=2)
         self._is_intact = False
         """A node has shown that it has the whole file."""
-        self._has_waited = False
-        """The mirror's download was unfinished during this request, so an error of the file is a new one."""
+        self._awaited_id = ""
+        """The mirror's download that was getting the file during this request, if any."""
         self._hash = None
         if request.file.checksum and len(request.span) == request.file.size:
             self._hash, self._digest = start_hash(request.file.checksum, len(request.span))
@@ -159,13 +159,13 @@ class _Reading:
         pause_s, unhindered_at = MIN_POLL_S, loop.time()
         while True:
             places = await mirror.known.places_of(self._request.commit.repository, self._request.file)
-            before, errors = self._offset, {}
+            before, problems = self._offset, {}
             for place in places:
-                errors[place.group.id] = await self._read_from(place)
+                problems[place.group.id] = await self._read_from(place)
                 if self._is_done:
                     return
             if self._offset == before:
-                self.obstacle = await self._ensure_download(places, errors)
+                self.obstacle = await self._ensure_download(places, problems)
             if not self.obstacle:
                 unhindered_at = loop.time()
             elif loop.time() > unhindered_at + OBSTACLE_WAIT_S:
@@ -174,8 +174,8 @@ class _Reading:
             pause_s = min(1.3 * pause_s, MAX_POLL_S)
 
     async def _read_from(self, place: Place) -> str:
-        """Read as much as the nodes of a group have. Return the error with which the file has last failed, if any."""
-        task_files, error = self._mirror.task_files, ""
+        """Read as much as the nodes of a group have. Return a message if the file has failed, or is damaged."""
+        task_files, problem = self._mirror.task_files, ""
         try:
             nodes = task_files.nodes_to_ask(place.group, forwarded=False)
         except AriaClusterError:
@@ -184,21 +184,20 @@ class _Reading:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     rows = await task_files.rows(place.group, range(place.number, place.number + 1), node)
-                row = rows.get(place.number)
-                if row and row.file.is_for(place.entry) and not row.fault:
-                    if self._offset == self._request.span.start:
+                row = rows.get(place.number, _NO_ROW)
+                is_current, is_readable = row.file.is_for(place.entry), bool(row.file.path) and not row.fault
+                problem = problem or (row.fault if is_current else row.file.error)
+                # A node that has an older version sends that one, even while it downloads the new one.
+                may_have_bytes = is_current if is_readable else node == place.group.assigned_to
+                if may_have_bytes:
+                    self._is_intact = is_readable
+                    if is_readable and self._offset == self._request.span.start:
                         self._hash = None  # The node has checked all these bytes, and hashing would slow them down.
-                    self._is_intact = True
-                elif node != place.group.assigned_to or (row and row.file.path):
-                    error = error or (row.file.error if row else "")
-                    continue
-                elif row:
-                    error = row.file.error
-                if self._offset < self._request.span.stop:
-                    await race(self._copy(place, node), self._until_unreachable(node))
+                    if self._offset < self._request.span.stop:
+                        await race(self._copy(place, node), self._until_unreachable(node))
             if self._is_done:
                 break
-        return error
+        return problem
 
     async def _copy(self, place: Place, node: str) -> None:
         source = self._mirror.task_files.read(place.group, place.number, node, self._offset, self._request.span.stop)
@@ -207,6 +206,8 @@ class _Reading:
                 await self._blocks.put(block)
                 self._offset += len(block)
                 self.obstacle = ""
+                if place.group.is_mirrored and not self._is_intact:
+                    self._awaited_id = place.group.id
                 if self._hash:
                     self._hash.update(block)
 
@@ -214,29 +215,35 @@ class _Reading:
         while self._mirror.node_status.is_reachable(node):  # noqa: ASYNC110
             await asyncio.sleep(1)
 
-    async def _ensure_download(self, places: list[Place], errors: dict[str, str]) -> str:
+    async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:
         """Ask for the file unless a download of the mirror is getting it. Return the `obstacle`."""
-        mirror = self._mirror
-        await mirror.refresh_reports()
-        for group in (place.group for place in places if mirror.downloads.is_within_reach(place.group)):
-            if group.state not in FINAL:
-                self._has_waited = True
-                return errors[group.id] or self._wait_reason(group)
-            if group.state is TaskState.FAILED and self._has_waited and errors[group.id]:
-                raise Unavailable(errors[group.id])
-            if group.state is TaskState.CANCELED and mirror.clock.now() < group.updated_at + CANCELED_FOR_MS:
-                raise Unavailable("mirror.canceled", id=group.id)
+        downloads = self._mirror.downloads
+        await self._mirror.refresh_reports()
+        if place := next((place for place in places if downloads.is_under_way(place.group)), None):
+            problem, is_first_look = problems[place.group.id], not self._awaited_id
+            self._awaited_id = place.group.id
+            # An attempt returns to a failed or deleted file only after all others, which may take hours.
+            if problem and is_first_look and place.group.state is TaskState.DOWNLOADING and self._request.may_download:
+                return await _obstacle_of(downloads.restart(place))
+            return problem or self._wait_reason(place.group)
+        self._check_awaited(problems.get(self._awaited_id, ""))
+        if downloads.was_stopped(self._request.commit):
+            raise Unavailable("mirror.stopped")
         if not self._request.may_download:
             raise Forbidden("mirror.browser")
-        try:
-            await mirror.downloads.add(self._request.commit, self._request.file, self._request.ref)
-        except NotEnoughSpace:
-            raise
-        except Conflict:
-            return ""
-        except AriaClusterError as error:  # The cluster may be electing a leader.
-            return error.message
-        return ""
+        return await _obstacle_of(downloads.add(self._request.commit, self._request.file, self._request.ref))
+
+    def _check_awaited(self, problem: str) -> None:
+        """Look at how the awaited download has ended, if there is one. Raise its error if the file has failed."""
+        downloads = self._mirror.downloads
+        group = self._mirror.replica.state.tasks.get(self._awaited_id)
+        if group is None:
+            if self._awaited_id:
+                downloads.note_stopped(self._request.commit)
+        elif group.state is TaskState.CANCELED and downloads.is_within_reach(group):
+            downloads.note_stopped(self._request.commit)
+        elif group.state is TaskState.FAILED and problem:
+            raise Unavailable(problem)
 
     def _wait_reason(self, group: Task) -> str:
         if group.state is TaskState.PAUSED:
@@ -246,3 +253,16 @@ class _Reading:
             nodes = decisions.candidates(state, self._mirror.node_status.views())
             return placement.explain(state, group, nodes, self._mirror.clock.now())
         return ""
+
+
+async def _obstacle_of(change: Awaitable[None]) -> str:
+    """Make a change. Return a message if it may succeed later, as after an election."""
+    try:
+        await change
+    except (NotEnoughSpace, UntrustedHub):
+        raise
+    except Conflict:  # Another node was faster.
+        return ""
+    except AriaClusterError as error:
+        return error.message
+    return ""

@@ -16,10 +16,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotReady, Unavailable
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
-from ariacluster.domain.task import FINAL, GroupSpec, Priority, Task, TaskSpec, spec_hash
+from ariacluster.domain.task import FINAL, GroupSpec, Priority, Task, TaskSpec, TaskState, spec_hash
 from ariacluster.domain.task_validation import validate_task
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
@@ -27,10 +28,11 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.plan import Draft
-from ariacluster_node.models.known_models import Commit, KnownModels
+from ariacluster_node.models.known_models import Commit, KnownModels, Place
+from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.commands import Edit, Submit, Sync
+from ariacluster_node.state.commands import Cancel, Edit, Submit, Sync
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.keepers import refuse_taken_folder
@@ -46,11 +48,18 @@ FOLDER = "hf-mirror"
 GATHER_S = 0.02
 """Requests within this time become one change. The threads of a client ask almost at once."""
 
+STOPPED_FOR_MS = 30_000
+"""Clients resume by themselves within this time, and must not restart a download that the user has just canceled or removed."""
+
 MAX_REFS = 8
 """A task must stay small."""
 
 _OPTIONS = {"split": "1"}
 """With one connection for each file, its bytes arrive in the order in which the program reads them, and none comes twice."""
+
+
+class UntrustedHub(Unavailable):
+    """The mirror would not use the files that it downloads from this hub; see `genuine_repository`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,6 +78,8 @@ class MirrorDownloads:
     clock: Clock
     _waiting: dict[HubFolder, dict[str, Entry]] = field(default_factory=dict)
     """The files for the next change, by commit and link."""
+    _stopped_at: dict[HubFolder, int] = field(default_factory=dict)
+    """See `note_stopped`; in ms since the epoch."""
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def add(self, commit: Commit, file: Entry, ref: str) -> None:
@@ -100,10 +111,35 @@ class MirrorDownloads:
         found = self.known.groups_of(commit.repository)
         return [group for group, link in found if group.is_mirrored and link == commit.repository]
 
+    async def restart(self, place: Place) -> None:
+        """Begin a new attempt of a running download, which fetches this file again. Its other files resume."""
+        await _as_node(self._extend(place.group, {place.entry.url: place.entry}, only_adds=False))
+
+    def note_stopped(self, commit: Commit) -> None:
+        """Note that a user has canceled or removed the commit's download while a client of this node was waiting for it."""
+        for repository, at in list(self._stopped_at.items()):
+            if at + STOPPED_FOR_MS < self.clock.now():
+                del self._stopped_at[repository]
+        self._stopped_at[commit.repository] = self.clock.now()
+
+    def was_stopped(self, commit: Commit) -> bool:
+        return self.clock.now() < self._stopped_at.get(commit.repository, 0) + STOPPED_FOR_MS
+
+    def is_under_way(self, group: Task) -> bool:
+        """Return whether this is a download of the mirror that is worth waiting for.
+
+        A node that is silent may only be restarting, so it counts until the leader takes the download from it.
+        """
+        is_running = group.is_mirrored and group.assigned_to and not self.replica.is_cut_off_from(group.assigned_to)
+        return bool(is_running) or (group.state not in FINAL and self.is_within_reach(group))
+
     def is_within_reach(self, group: Task) -> bool:
-        """Return whether this is a download of the mirror whose node can be asked now."""
-        node = group.spec.node or ""
-        return group.is_mirrored and self.node_status.is_reachable(node) and not self.replica.is_cut_off_from(node)
+        """Return whether this is a download of the mirror whose node can be asked now. A user may have moved its files."""
+        node = self.replica.state.members.get(group.spec.node or "")
+        copy = group.copy_in(node.folder) if node else None
+        if not group.is_mirrored or node is None or copy is None or copy.surplus:
+            return False
+        return self.node_status.is_reachable(node.id) and not self.replica.is_cut_off_from(node.id)
 
     async def _change(self, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
         await self.replica.sync_for_write(fall_back=True)
@@ -119,9 +155,16 @@ class MirrorDownloads:
             size = sum(entry.size or 0 for entry in files.values())
             node = await self._choose_node(spec, groups.keys(), size)
             if node in groups:
-                await self._extend(groups[node], files)
+                await self._extend(groups[node], files, only_adds=groups[node].state not in FINAL)
             else:
                 await self._submit(replace(spec, node=node, deliver_to=node), commit, files, ref)
+            await self._cancel_stranded(commit)
+
+    async def _cancel_stranded(self, commit: Commit) -> None:
+        """Cancel the commit's downloads that wait for a node. It would fetch the same files again when it is back."""
+        for group in self._groups_of(commit):
+            if group.state is TaskState.PENDING and not self.is_within_reach(group) and not self.replica.standalone:
+                await self.replica.change(Cancel(group.id))
 
     def _new_spec(self, commit: Commit) -> TaskSpec:
         repository = commit.repository
@@ -144,7 +187,8 @@ class MirrorDownloads:
         is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
         if is_hub_here or self.replica.standalone:
             nodes = [node for node in nodes if node.id == me or node.id in keepers]
-        usable = [node for node in nodes if not node.unavailable_reason]
+        # A node whose disk is full takes no tasks at all, but it belongs into the error about space.
+        usable = [node for node in nodes if not node.unavailable_reason or _is_full(node)]
         if not usable:
             raise Unavailable("waiting.unavailable", reasons=[node.unavailable_reason for node in nodes])
         default_targets = {member.id for member in targets(state.settings.deliver_to, state.members.values())}
@@ -176,6 +220,9 @@ class MirrorDownloads:
             refs=(ref,) if ref else (),
         )
         submit = Submit(task_id, self.credentials.encrypt(replace(spec, group=group)))
+        added = Task(id=task_id, spec=submit.spec, seq=0, created_at=0, updated_at=0)
+        if genuine_repository(added, self.replica.state, self.hub_choice.default_hub) != commit.repository:
+            raise UntrustedHub("mirror.untrusted_hub", hub=redact_url(commit.repository.hub))
         if self.localhost_links:
             [submit] = await self.localhost_links.permit([submit])
         await self.replica.change(submit)
@@ -189,19 +236,20 @@ class MirrorDownloads:
         ids = (blake2b(seed.encode(), digest_size=8).hexdigest() for seed in seeds)
         return next(task_id for task_id in ids if task_id not in state.tasks and task_id not in state.removed_ids)
 
-    async def _extend(self, known: Task, files: Mapping[str, Entry]) -> None:
+    async def _extend(self, known: Task, files: Mapping[str, Entry], *, only_adds: bool) -> None:
         group, new_files = known.spec.group, dict(files)
         assert group is not None
         with closing(Draft(group.listing, self.clock.now())) as draft:
             for index in range(len(group.listing.pages)):
-                lacking, faulty = await self._lacking(known, index)
+                lacking, faulty = (set(), set()) if only_adds else await self._lacking(known, index)
                 async for number, old in in_turns((await self.listings.page(group.listing, index)).items()):
                     entry = old
                     if new_files.pop(old.url, None):
                         # The user may have edited the file. It stays, and only a new version gets a place beside it.
                         changed_at = draft.listed_at if number in faulty else old.changed_at
                         entry = replace(old, is_dropped=False, changed_at=changed_at)
-                    elif number in lacking:
+                    elif number in lacking and known.state in FINAL:
+                        # It has failed, or the user has canceled or deleted it. It comes again when a program asks for it.
                         entry = replace(old, is_dropped=True)
                     draft.append(entry, is_changed=entry != old)
             for file in new_files.values():
@@ -209,19 +257,18 @@ class MirrorDownloads:
             listing = await draft.store(self.listings)
         spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.mirror_headers())
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
-        await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=known.state not in FINAL))
+        await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=only_adds))
 
     async def _lacking(self, group: Task, index: int) -> tuple[set[int], set[int]]:
-        """Return the numbers of the files that a page of an ended group lacks, and of those among them that it once had.
-
-        They have failed, or the user has canceled or deleted them, so they come again only when a program asks for them.
-        """
-        if group.state not in FINAL:
-            return set(), set()
+        """Return the numbers on a page whose files the group's node lacks, and those among them that it once had."""
         rows = await self.task_files.rows(group, numbers_of_page(index), group.spec.node or "")
         published = {number for number, row in rows.items() if row.file.path}
         faulty = {number for number in published if rows[number].fault}
         return set(numbers_of_page(index)) - published | faulty, faulty
+
+
+def _is_full(node: Candidate) -> bool:
+    return node.view.online and not node.view.member.witness and node.free < 0
 
 
 async def _as_node(change: Coroutine[Any, Any, None]) -> None:

@@ -1,7 +1,7 @@
 """Decide whether programs may take the files of a group for those of a repository on Hugging Face."""
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, parse_address
+from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, normalize_hub, parse_address
 from ariacluster.domain.task import Task
 from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.cluster_state import ClusterState
@@ -28,7 +28,7 @@ def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> Hu
 
 
 def _trusted_hubs(state: ClusterState, default_hub: str) -> set[str]:
-    hubs = {DEFAULT_HUB, default_hub.strip().rstrip("/")}
+    hubs = {DEFAULT_HUB, normalize_hub(default_hub)}
     if "hf_endpoint" not in unowned_settings(state):
         hubs.add(state.settings.hf_endpoint)
     return hubs

@@ -348,3 +348,75 @@ async def test_add_ignores_an_endpoint_that_leads_to_the_cluster(cluster: Cluste
         [group] = await settled(cluster)
         assert (await ask(first, "GET", f"/tasks/{group['id']}"))["url"].startswith(served.site.url)
     assert_sent_once(served, model)
+
+
+async def test_newer_commit_with_only_a_readme_does_not_hide_the_whole_one(cluster: Cluster) -> None:
+    node, model = cluster.nodes[0], {"README.md": new_bytes(100), WEIGHTS: new_bytes(20_000)}
+    async with upstream(cluster, model) as served:
+        whole = served.sha()
+        for path in model:
+            await fetch(node, served, path)
+        served.commit({path: new_bytes(100) for path in model})
+        await fetch(node, served, "README.md")
+        await settled(cluster)
+        served.is_offline = True
+        info = await request(node, f"api/models/{served.repository}")
+    assert json.loads(info.body)["sha"] == whole
+
+
+async def test_moved_download_keeps_its_files(cluster: Cluster) -> None:
+    first, second, _ = cluster.nodes
+    async with upstream(cluster, model := new_model(20_000)) as served:
+        await fetch(first, served, WEIGHTS)
+        [task] = await settled(cluster)
+        await ask(first, "POST", f"/tasks/{task['id']}/move", {"node": second.name})
+        await until(
+            lambda: not list(first.downloads.glob(f"hf-mirror/**/{task['name']}/*")), "it has left", timeout=PATIENCE_S
+        )
+        await fetch(first, served, "config.json")
+        assert await fetch(first, served, WEIGHTS) == model[WEIGHTS]
+    assert_sent_once(served, {WEIGHTS: model[WEIGHTS]})
+
+
+@pytest.mark.slow
+async def test_failed_and_deleted_files_come_again_while_another_one_downloads(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with upstream(cluster, model := new_model()) as served:
+        await fetch(node, served, "config.json")
+        with served.holding(3 * MB):
+            async with opened(node, resolve(served, WEIGHTS)) as weights:
+                [deleted] = node.downloads.glob(f"hf-mirror/**/{served.repository.split('/')[1]}@*/config.json")
+                deleted.unlink()
+                assert await fetch(node, served, "config.json") == model["config.json"]
+                served.replies = {"tokenizer.json": Response(403)}
+                assert (await request(node, resolve(served, "tokenizer.json"))).status == 503
+                served.replies = {}
+                assert await fetch(node, served, "tokenizer.json") == model["tokenizer.json"]
+                assert weights.status == 200
+
+
+async def test_resuming_client_does_not_restart_a_removed_download(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with upstream(cluster, new_model()) as served:
+        with served.holding(3 * MB):
+            async with opened(node, resolve(served, WEIGHTS)) as weights:
+                [task] = await tasks(node)
+                await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
+                with pytest.raises(aiohttp.ClientPayloadError):
+                    await weights.read()
+            resumed = await request(node, resolve(served, WEIGHTS), headers={"Range": "bytes=100-"})
+        assert (resumed.status, await tasks(node)) == (503, [])
+
+
+async def test_client_cannot_resume_after_wrong_bytes(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with upstream(cluster, model := new_model()) as served:
+        served.replies = {WEIGHTS: Response(body=model[WEIGHTS][::-1])}
+        served.rate = 4 * MB
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await request(node, resolve(served, WEIGHTS))
+        served.replies = {}
+        [task] = await tasks(node)
+        await task_when(node, task, lambda now: now["status"] in ("completed", "failed"), "ended")
+        resumed = await request(node, resolve(served, WEIGHTS), headers={"Range": "bytes=100-"})
+    assert (resumed.status, resumed.body == model[WEIGHTS]) == (200, True)

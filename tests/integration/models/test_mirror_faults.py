@@ -16,6 +16,7 @@ from tests.integration.models.mirror_steps import (
     new_client,
     new_model,
     request,
+    resolve,
     tasks,
     upstream,
 )
@@ -24,6 +25,7 @@ from tests.support.folders import files_in
 from tests.support.hub_client import ClientError
 from tests.support.nodes import Node
 from tests.support.processes import until
+from tests.support.servers.hub import hub
 from tests.support.servers.scripted import Response, scripted
 
 pytestmark = [pytest.mark.integration, pytest.mark.own_access]
@@ -73,6 +75,8 @@ async def test_client_says_that_the_disk_is_full(tmp_path: Path) -> None:
         assert not served.sent
         # The file that doesn't fit must not keep the others waiting.
         assert await fetch(node, served, "config.json") == model["config.json"]
+        await configure(cluster, min_free=100 * MB)
+        assert (await request(node, resolve(served, "tokenizer.json"))).status == 507
 
 
 async def test_node_ignores_an_endpoint_that_leads_to_itself(tmp_path: Path) -> None:
@@ -89,3 +93,17 @@ async def test_node_ignores_an_endpoint_that_leads_to_itself(tmp_path: Path) -> 
         finally:
             await node.stop()
     assert asked_by_mirror == {sent.target for sent in proxy.requests} == {"huggingface.co:443"}
+
+
+async def test_mirror_adds_no_download_that_it_would_not_use(tmp_path: Path) -> None:
+    """It would look for the file in vain, and add it again without end."""
+    node = Node("nas", tmp_path, "test-mirror")
+    async with hub("org/model", new_model(100)) as served:
+        await node.start("--no-mdns", env={"HF_ENDPOINT": served.site.url.replace("//", "//ann:secret@")})
+        try:
+            await node.ready()
+            reply = await request(node, resolve(served, WEIGHTS))
+            assert (reply.status, await tasks(node)) == (503, [])
+            assert b"hf_endpoint" in reply.body and b"secret" not in reply.body
+        finally:
+            await node.stop()

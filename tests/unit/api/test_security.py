@@ -94,7 +94,8 @@ async def api(site: FakeSite) -> AsyncIterator[ApiClient]:
 @pytest.mark.parametrize(
     "host",
     ["127.0.0.1", "127.0.0.1:8000", "[::1]:8000", "[fe80::1%eth0]", "localhost:1", "nas", "NAS:80", "nas.local", "nas.local.",
-     "nas.lan", "nas.home.arpa", "nas.fritz.box", "aria.example.org", "ARIA.example.org:443", "192.0.2.7"],
+     "nas.lan", "nas.home.arpa", "nas.fritz.box", "aria.example.org", "ARIA.example.org:443", "192.0.2.7",
+     "host.docker.internal:8000"],
 )  # fmt: skip
 async def test_own_host_names_are_accepted(
     api: ApiClient, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, host: str
