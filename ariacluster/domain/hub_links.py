@@ -22,9 +22,13 @@ _TAG = r":(?P<tag>\w[\w.-]{0,254}+)/?"
 """A quantization, as llama.cpp and Ollama write it."""
 
 _SHORT = re.compile(
-    rf"(?i:hf|huggingface)://{_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))(?:@{_REVISION})?(?:{_TAG}|{_PATH})", re.ASCII
+    rf"(?i:(?:hf|huggingface)://(?:(?:hf|huggingface)\.co/)?+){_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))"
+    rf"(?:@{_REVISION})?(?:{_TAG}|{_PATH})",
+    re.ASCII,
 )
-_PAGE = re.compile(rf"/{_ID}(?:/(?P<view>tree|commits?|blob|blame|raw|resolve)/{_REVISION}{_PATH}|{_TAG}|/)?", re.ASCII)
+_PAGE = re.compile(
+    rf"/{_ID}(?:/(?P<view>tree|commits?|blob|blame|raw|resolve)/{_REVISION}{_PATH}|{_TAG}|/viewer(?:/.*)?|/)?", re.ASCII
+)
 _IN_HUB = re.compile(rf"/{_ID}/(?:tree|resolve)/{_REVISION}{_PATH}", re.ASCII)
 _ADDRESS = re.compile(rf"(?P<hub>https?://[^/]++.*?){_IN_HUB.pattern}", re.ASCII)
 _FILE_VIEWS = ("blob", "blame", "raw", "resolve")
@@ -36,8 +40,10 @@ _OTHER_PAGES = re.compile(
     r"|/(?:models|datasets|spaces)/?\Z"
 )
 
-_PART = re.compile(r"(?<=-)\d{5}(?=-of-\d{5}\.gguf\Z)|(?<=\.gguf\.part)\d{1,5}(?=of\d+\Z)", re.IGNORECASE)
-"""The number in `m-00002-of-00003.gguf`, or in `m.gguf.part2of3`."""
+_PART = re.compile(
+    r"(?<=-)\d{5}(?=-of-\d{5,6}\.(?:gguf|safetensors|bin)\Z)|(?<=\.gguf\.part)\d{1,5}(?=of\d+\Z)", re.IGNORECASE
+)
+"""The number in `m-00002-of-00003.gguf`, in such a shard of other weights, or in `m.gguf.part2of3`."""
 
 
 class HubFolder(NamedTuple):
@@ -134,7 +140,7 @@ def quantization_of(link: str, hub: str = "") -> str:
 
 
 def with_part(path: str, number: str) -> str:
-    """Return the path of a split GGUF file with this text in place of the part's number. Other paths stay."""
+    """Return the path of a split file with this text in place of the part's number. Other paths stay."""
     return _PART.sub(number, path)
 
 

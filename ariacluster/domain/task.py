@@ -201,7 +201,8 @@ class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """Where a group has its files from. `source`: the kind of server, such as `index` or `huggingface`; empty for a list of
-    links. `include`, `exclude`: see `path_patterns`. `revision`: the commit of its latest listing, if the source has one."""
+    links. `include`, `exclude`: see `path_patterns`; a model may also include a tag such as `:Q4_K_M`.
+    `revision`: the commit of its latest listing, if the source has one."""
 
     source: str = ""
     include: tuple[str, ...] = ()

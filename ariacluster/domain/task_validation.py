@@ -350,6 +350,11 @@ def has_document_link(spec: TaskSpec) -> bool:
     return spec.listed is None and any(map(is_document, spec.urls))
 
 
+def is_plain_file(link: str, out: str | None, checksum: str | None) -> bool:
+    """Return whether a file on Hugging Face is meant as an ordinary download. Otherwise, it becomes a group."""
+    return bool(out or checksum or is_document(link))
+
+
 def is_document(url: str) -> bool:
     """Return whether the URL is a torrent, magnet link or Metalink. Its size is then not that of the download."""
     parts = split(url)

@@ -39,7 +39,7 @@ class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     listing: str = ""
     detect: bool = False
     sync_every: int | None = None
-    """The seconds between two later syncs, which have this `replace`. 0 turns them off, and null changes nothing."""
+    """The seconds between later syncs; 0 ends them, and null changes nothing. `replace` turns on replacing for them, too."""
 
 
 class HubResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -55,6 +55,8 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     done: list[str]
     refused: list[BatchItem]
     freed_bytes: int = 0
+    ended_schedules: int = 0
+    """The number of removed groups that were synced at an interval."""
 
     @staticmethod
     def total(results: list["BulkResult"]) -> "BulkResult":
@@ -65,6 +67,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
             done=[task_id for result in results for task_id in result.done],
             refused=[item for result in results for item in result.refused],
             freed_bytes=sum(result.freed_bytes for result in results),
+            ended_schedules=sum(result.ended_schedules for result in results),
         )
 
 

@@ -269,6 +269,12 @@ async def add(
         raise typer.BadParameter(
             "This is for plain links to files. To name a folder, use `--out`.", param_hint="--group"
         )
+    if group is not None and (hf_token or hf_endpoint):
+        raise typer.BadParameter(
+            "A list takes no `--hf-token` or `--hf-endpoint`. Use `ariacluster add hf://ORG/NAME --include PATTERN`, or send "
+            "the token to all its links with `--header 'Authorization: Bearer TOKEN'`.",
+            param_hint="--group",
+        )
     if choose_files:
         requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
     if not requests and input_file is None:
@@ -285,7 +291,7 @@ async def add(
             include=include or [], exclude=exclude or [], replace=replace, hub=hub, sync_every=sync_every
         ),
         hub=HubLinks(mirror=hub, token=hf_token),
-        recursive=recursive or dry_run,
+        recursive=recursive,
         dry_run=dry_run,
         verbose=not watch,
     )

@@ -1,6 +1,9 @@
 """The part of `add` for folders, models and named lists of links."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -21,6 +24,8 @@ from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
+
+T = TypeVar("T")
 
 _ARGUMENTS = ARGUMENTS | {"name": "--out", "include": "--include", "hub": "--hf-endpoint"}
 
@@ -72,7 +77,7 @@ class GroupAdder:
     async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
         """Add or offer the link of `task` if it is a folder, else return False. `source` names it in errors."""
         link = _link_of(task)
-        is_folder = self.recursive or folder_links.is_folder(link) or self.hub.is_group(link, task)
+        is_folder = self.recursive or self.dry_run or folder_links.is_folder(link) or self.hub.is_on_hub(link)
         # A name or checksum shows that the page itself is wanted. Lists (`urls`) are too long to ask about each link.
         if not is_folder and (task.urls or task.out or task.checksum or not folder_links.may_be_folder(link)):
             return False
@@ -80,6 +85,10 @@ class GroupAdder:
         try:
             if not link:
                 raise InvalidInput("A folder needs one link, without mirrors.")
+            if not self.recursive and await self._is_plain_hub_file(client, request, link, task):
+                if self.dry_run:
+                    raise InvalidInput("`--dry-run` is for folders and models, but this is added as a single file.")
+                return False
             if not is_folder:
                 if (preview := await self._detect(client, request)) is None:
                     return False
@@ -87,7 +96,7 @@ class GroupAdder:
                 request = replace(request, listing=preview.listing)
             if task.options.get(PAUSE_METADATA) == "true":
                 raise InvalidInput("`--choose-files` is for torrents. For a folder, use `--dry-run` and `--include`.")
-            await self._send_with_token(client, request, link)
+            await self._with_token(partial(self._send, client), request, link)
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:
                 raise  # the other links would fail, too
@@ -97,15 +106,26 @@ class GroupAdder:
             self.code = ExitCode.FAILED
         return True
 
-    async def _send_with_token(self, client: NodeClient, request: GroupCreate, link: str) -> None:
+    async def _is_plain_hub_file(self, client: NodeClient, request: GroupCreate, link: str, task: TaskCreate) -> bool:
+        """Return whether the link names one file on the hub, and the user wants it as an ordinary download."""
+        if self.hub.is_plain_file(link, task):
+            return True
+        if not (self.hub.is_on_hub(link) and (task.out or task.checksum) and (path := self.hub.path_of(link))):
+            return False
+        # Only the hub knows whether `hf://ORG/NAME/PATH` is a file or a folder.
+        unnamed = replace(request, name=None, defaults=replace(request.defaults, checksum=None))
+        preview = await self._with_token(client.preview_group, unnamed, link)
+        return any(entry.path == path.rpartition("/")[2] and not entry.is_folder for entry in preview.tree)
+
+    async def _with_token(self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
         try:
-            await self._send(client, replace(request, defaults=self.hub.with_token(link, request.defaults)))
+            return await send(replace(request, defaults=self.hub.with_token(link, request.defaults)))
         except InvalidInput as error:
             if not (self.hub.saved_token and error.message.startswith("group.token_for_mirror")):
                 raise
             # An earlier `hf auth login` must not keep the user from getting a public model.
             self.output.note("The cluster's mirror gets your saved token only if you name it with `--hf-endpoint`.")
-            await self._send(client, request)
+            return await send(request)
 
     async def _detect(self, client: NodeClient, request: GroupCreate) -> GroupPreview | None:
         try:
@@ -136,7 +156,8 @@ class GroupAdder:
         if isinstance(result, GroupPreview):
             await self._report_preview(client, request, result)
             return
-        self.tasks.append(result.task)
+        # Several links may lead to one group, as the parts of a split file do.
+        self.tasks = [*(task for task in self.tasks if task.id != result.task.id), result.task]
         if result.target:
             self.targets[result.task.id] = result.target
         if output.for_people and not result.created:

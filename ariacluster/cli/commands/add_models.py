@@ -2,17 +2,16 @@
 
 import os
 import re
-from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Forbidden, InvalidInput
-from ariacluster.domain.hub_links import HubFolder, is_file_link, is_hub_link, parse_link, with_part
-from ariacluster.domain.task_validation import is_document
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.hub_links import is_file_link, is_hub_link, parse_link
+from ariacluster.domain.task_validation import is_plain_file
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.routes import HUB_MIRROR
@@ -32,41 +31,38 @@ class HubLinks:
     saved_token: str = ""
     """From `hf auth login`. It stays empty unless the node may get it."""
     _hub: str = ""
-    """The mirror whose links the node recognizes: the user's, or else the cluster's."""
-    _files: dict[str, HubFolder] = field(default_factory=dict)
-    """The links that name one file."""
-    _files_per_repository: Counter[str] = field(default_factory=Counter)
+    """The server that the node asks for models, and whose links it recognizes."""
 
     async def read(self, client: NodeClient, links: list[str]) -> None:
-        """Take note of all links of the command. Call it before `is_group` and `as_file`."""
-        if self._names_a_cluster and await client.hub(self.mirror) != self.mirror.strip().rstrip("/"):
-            self.mirror = ""  # The user has set it for other programs, and it leads to this very cluster.
+        """Ask the node for its hub if that matters for these links. Call it before the other methods."""
         self._hub = self.mirror
-        if not self._hub and any(map(_may_be_on_mirror, links)):
-            with suppress(Forbidden):
-                self._hub = (await client.settings()).hf_endpoint
-        for link in links:
-            if is_file_link(link, self._hub):
-                with suppress(InvalidInput):  # The node will report it.
-                    self._files[link] = parse_link(link, self._hub)
-        whole_files = {(file.id, with_part(file.path, "*")) for file in self._files.values()}
-        self._files_per_repository.update(repository for repository, _ in whole_files)
+        if any(map(_may_be_on_hub, links)):
+            self._hub = await client.hub(self.mirror)
+            if self._hub != self.mirror.strip().rstrip("/"):
+                self.mirror = ""  # The user has set it for other programs, and it leads to this very cluster.
 
-    def is_group(self, link: str, task: TaskCreate) -> bool:
-        """Return whether the link leads to the hub, and is not meant as an ordinary download of one file."""
-        if not (file := self._files.get(link)):
-            return is_hub_link(link, self._hub)
-        # Each group gets a folder of its own, but programs need the files of one model side by side.
-        has_siblings = self._files_per_repository[file.id] > 1
-        return not (task.out or task.checksum or has_siblings or is_document(link))
+    def is_on_hub(self, link: str) -> bool:
+        return is_hub_link(link, self._hub)
+
+    def is_plain_file(self, link: str, task: TaskCreate) -> bool:
+        """Return whether the form of the link shows a file on the hub, and it is meant as an ordinary download."""
+        return is_file_link(link, self._hub) and is_plain_file(link, task.out, task.checksum)
+
+    def path_of(self, link: str) -> str:
+        """Return the path in the repository. Raises `InvalidInput`."""
+        return parse_link(link, self._hub).path
 
     def as_file(self, link: str, task: TaskCreate) -> TaskCreate:
         """Return an ordinary download, with the token if it is a file on the hub."""
-        if link not in self._files:
+        if not self.is_on_hub(link):
             return task
-        if self.mirror:  # The token is meant for this server.
-            task = replace(task, url=self._files[link].link("resolve"), urls=None)
-        return self.with_token(link, task)
+        task = self.with_token(link, task)
+        # A token or login is only for the server that the user has named, which may not be the cluster's mirror.
+        may_have_secrets = bool(task.headers or task.options)
+        server = self.mirror if may_have_secrets and is_hub_link(link, self.mirror) else self._hub
+        with suppress(InvalidInput):  # The node will report it.
+            task = replace(task, url=parse_link(link, server).link("resolve"), urls=None)
+        return task
 
     def token_for(self, link: str, task: TaskCreate) -> str:
         if any(line.lower().startswith("authorization:") for line in task.headers):
@@ -93,10 +89,10 @@ class HubLinks:
         return "" if _CLUSTER_TOKEN.fullmatch(token) and not self._names_a_cluster else token
 
 
-def _may_be_on_mirror(link: str) -> bool:
-    """Return whether it is worth asking for the cluster's mirror: the link has room for `/ORG/NAME` on another server."""
+def _may_be_on_hub(link: str) -> bool:
+    """Return whether the link leads to Hugging Face, or has room for a model's name on a mirror."""
     url = split(link)
-    return url.scheme in ("http", "https", "") and url.path.count("/") >= 2 and not is_hub_link(link)
+    return is_hub_link(link) or (url.scheme in ("http", "https", "") and url.path.count("/") >= 2)
 
 
 def read_saved_token() -> str:

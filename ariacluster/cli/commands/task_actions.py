@@ -477,6 +477,9 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
         output.document(result)
     elif result.done_count or result.refused_count:
         output.sentence(Text(f"{plural(result.done_count, 'task')} {action.past_tense}."))
+        if result.ended_schedules:
+            folders = plural(result.ended_schedules, "folder")
+            output.note(f"This includes {folders} with `--every`, now no longer synced. To go on, add the link again.")
         for item in result.refused[:MAX_SHOWN]:
             if item.problem is not None:
                 output.problem(error_from(item.problem), about={"id": item.id or ""})

@@ -18,6 +18,7 @@ from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
 from ariacluster_node.groups.plan import Plan
+from ariacluster_node.sources.gguf import Quantizations
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import MAX_SHOWN_CHARS, shown
 from ariacluster_node.sources.walk import MAX_REASON_CHARS
@@ -31,12 +32,19 @@ MAX_GONE_FILES = 500
 class FolderPlanner:
     """Fills in one plan. `requested`: the patterns of the request; only these files are checked for changes."""
 
-    def __init__(self, plan: Plan, listing: Listing, requested: GroupSpec, origin_probe: OriginProbe) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        listing: Listing,
+        requested: GroupSpec,
+        quantizations: Quantizations,
+        origin_probe: OriginProbe,
+    ) -> None:
         self._plan = plan
         self._listing = listing
         self._origin_probe = origin_probe
-        self._is_requested = path_patterns.group_selector(requested)
-        self._is_selected = path_patterns.group_selector(plan.group)
+        self._is_requested = quantizations.selector(requested)
+        self._is_selected = quantizations.selector(plan.group)
         self._may_be_selected = path_patterns.folder_selector(plan.group)
         self._is_accepted = path_patterns.acceptor(plan.group)
         self._is_known = bytearray()
@@ -82,7 +90,7 @@ class FolderPlanner:
     def _skip(self, entry: SkippedEntry) -> None:
         """Count a skipped entry, unless the patterns want nothing of it anyway."""
         is_cut_off = len(entry.path) == MAX_SHOWN_CHARS
-        if is_cut_off or self._may_be_selected(entry.path):
+        if is_cut_off or self._may_be_selected(entry.path) or self._is_selected(entry.path):
             self._plan.draft.skipped.add(replace(entry, is_blocking=entry.is_blocking and not self._is_accepted(entry)))
 
     async def _add_page(self, page: list[KnownFile]) -> None:

@@ -85,7 +85,6 @@ class Groups:
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
         """Return what `add` would do."""
-        request = await self._with_quantization(request, by_owner)
         async with self._planned(request, by_owner, tree := Tree()) as plan:
             free_bytes, problem = await self._space(plan)
             is_everywhere = plan.spec.copies == ALL
@@ -110,7 +109,6 @@ class Groups:
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
         """Add a group, or synchronize the one with this link. Committed when this returns. Raises `NotEnoughSpace`."""
-        request = await self._with_quantization(request, by_owner)
         # A script may add the links of a list in parallel, and all but one request would be refused as outdated.
         lock = self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext()
         async with lock, self._planned(request, by_owner) as plan:
@@ -185,6 +183,8 @@ class Groups:
 
     @asynccontextmanager
     async def _planned(self, request: GroupCreate, by_owner: bool, tree: Tree | None = None) -> AsyncIterator[Plan]:
+        if tag := quantization_of((request.url or "").strip(), self.hub_choice.address(request.hub)):
+            request = replace(request, include=[*request.include, f":{tag.upper()}"])
         requested = self._validate(request)
         schedule = patched_schedule(requested, _patch_of(request, requested))
         spec = replace(with_defaults(requested, self.replica.state), sync_schedule=schedule)
@@ -209,17 +209,6 @@ class Groups:
                 self._check_group(plan)
                 await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
             yield plan
-
-    async def _with_quantization(self, request: GroupCreate, by_owner: bool) -> GroupCreate:
-        """Return the request with patterns for the quantization that its link names. All of them share one group."""
-        if not (tag := quantization_of((request.url or "").strip(), self.hub_choice.address(request.hub))):
-            return request
-        # A plan lists with the token of a known group, and keeps the listing for the next plan.
-        async with self._planned(replace(request, include=[], exclude=[]), by_owner) as plan:
-            assert plan.listing is not None
-            paths = [entry.path async for _, entry in in_turns(plan.listing.entries) if gguf.is_gguf(entry.path)]
-        patterns = await finish_in_thread(gguf.patterns_for, tag, paths)
-        return replace(request, include=[*request.include, *patterns], listing=plan.listing_id)
 
     def _repeat(self, plan: Plan, known: Task, request: GroupCreate) -> None:
         """Give the plan the spec of the known group, with the edit and the patterns of the request."""
@@ -259,21 +248,35 @@ class Groups:
         # Anybody may have edited the headers of a known group, so the owner's request covers only what it contains.
         if (links := self.localhost_links) and by_owner and (not plan.known or links.servers_of(plan.known)):
             plan.local_servers = await links.own_servers(plan.spec)
-        await self._compare(plan, await self._list(plan, request), requested)
+        listing = await self._list(plan, request)
+        quantizations = await _quantizations_in(listing, plan.group)
+        for tag in gguf.tags_of(requested):
+            if tag in quantizations.missing:
+                raise quantizations.missing[tag]
+        await self._compare(plan, listing, requested, quantizations)
 
     async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
         plan.group = path_patterns.excluding(plan.group, exclude)
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
         plan.local_servers = self.localhost_links.servers_of(group) if self.localhost_links else ()
-        await self._compare(plan, await self.lister.list_files(plan.spec, local_servers=plan.local_servers), plan.group)
+        listing = await self.lister.list_files(plan.spec, local_servers=plan.local_servers)
+        quantizations = await _quantizations_in(listing, plan.group)
+        # The model must not move on to a commit in which it has no weights.
+        if quantizations.missing:
+            raise InvalidInput("group.quantization_gone", tag=min(quantizations.missing), id=group.id)
+        await self._compare(plan, listing, plan.group, quantizations)
+        if listing.revision and not (plan.selected.count or exclude):
+            raise InvalidInput("group.nothing_selected", total=plan.excluded_count)
 
-    async def _compare(self, plan: Plan, listing: Listing, requested: GroupSpec) -> None:
+    async def _compare(
+        self, plan: Plan, listing: Listing, requested: GroupSpec, quantizations: gguf.Quantizations
+    ) -> None:
         plan.listing = listing
         plan.spec = replace(plan.spec, out=plan.spec.out or self._free_name(plan.spec, listing))
         plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
         self._check_group(plan)
-        await FolderPlanner(plan, listing, requested, self.origin_probe).run(self.downloaded)
+        await FolderPlanner(plan, listing, requested, quantizations, self.origin_probe).run(self.downloaded)
         if plan.group.revision == listing.revision:
             plan.repository_files = listing.tree
 
@@ -509,6 +512,13 @@ class Groups:
         return stored
 
 
+async def _quantizations_in(listing: Listing, group: GroupSpec) -> gguf.Quantizations:
+    if not gguf.tags_of(group):
+        return gguf.Quantizations(group, [])
+    paths = [entry.path async for _, entry in in_turns(listing.entries) if gguf.is_gguf(entry.path)]
+    return await finish_in_thread(gguf.Quantizations, group, paths)
+
+
 def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     """Return the fields that a repeated request sets. The secrets of a list are only for its own links."""
     names = (*_EDITED_FIELDS, "headers", "options") if request.url else _EDITED_FIELDS
@@ -517,7 +527,9 @@ def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
     if requested.options and not request.url:
         fields["options"] = requested.options
     if request.sync_every is not None:
-        fields |= {"sync_every": request.sync_every, "sync_replaces": request.replace}
+        fields["sync_every"] = request.sync_every
+    if request.sync_every and request.replace:
+        fields["sync_replaces"] = True
     return TaskPatch(**fields)
 
 

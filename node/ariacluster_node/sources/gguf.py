@@ -1,17 +1,27 @@
-"""Choose the files that llama.cpp or Ollama needs for one quantization of a model."""
+"""Choose the files that llama.cpp or Ollama needs for one quantization of a model.
+
+A group keeps the tag among its `include` patterns, as `:Q4_K_M`, because the next commit may have other file names.
+"""
 
 import re
+from collections.abc import Callable
 from pathlib import PurePosixPath
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.hub_links import with_part
-from ariacluster.domain.path_patterns import escape
+from ariacluster.domain.hub_links import SOURCE, with_part
+from ariacluster.domain.path_patterns import MAX_CHARS, escape, group_selector, selections_of
+from ariacluster.domain.task import GroupSpec, Selection
 
 DEFAULT_QUANTIZATIONS = ("Q4_K_M", "Q4_0", "gguf")
 """The choices for the tag `latest`, as in llama.cpp. The last one matches any model."""
 
 MAX_NAMED = 50
 """Quantizations that an error names."""
+
+MAX_TAGS = 50
+"""Quantizations of one group. Each is compared with all GGUF files of a commit."""
 
 _GGUF = re.compile(r"\.gguf(?:\.part\d+of\d+)?\Z", re.IGNORECASE)
 _SEPARATOR = re.compile(r"\W")
@@ -20,6 +30,52 @@ _QUANTIZATION = re.compile(r"(?<![a-z0-9])(?:UD-)?(?:[IT]?Q|B?F|(?:MX|NV)?FP)(?P
 
 def is_gguf(path: str) -> bool:
     return bool(_GGUF.search(path))
+
+
+def tags_of(group: GroupSpec) -> list[str]:
+    """Return the quantizations that a group selects."""
+    if group.source != SOURCE:
+        return []
+    return sorted({tag for selection in selections_of(group) for tag in _tags_in(selection)})
+
+
+class Quantizations:
+    """The files that the tags of a group stand for in one commit. `paths`: its GGUF files."""
+
+    def __init__(self, group: GroupSpec, paths: list[str]) -> None:
+        self._paths = set(paths)
+        self._patterns: dict[str, list[str]] = {}
+        self.missing: dict[str, InvalidInput] = {}
+        """The tags for which the commit has no model."""
+        if len(tags := tags_of(group)) > MAX_TAGS:
+            raise InvalidInput("group.many_patterns", chars=MAX_CHARS, field="include")
+        for tag in tags:
+            try:
+                self._patterns[tag] = patterns_for(tag, paths)
+            except InvalidInput as error:
+                self.missing[tag] = error
+
+    def selector(self, group: GroupSpec) -> Callable[[str], bool]:
+        """Like `group_selector`. A GGUF file that the commit lacks is selected too, so that a sync reports it as gone."""
+        if not (tags := tags_of(group)):
+            return group_selector(group)
+        is_chosen = _selector(group, self._patterns)
+        may_have_been_chosen = _selector(group, {tag: ["*"] for tag in tags})
+        return lambda path: may_have_been_chosen(path) if is_gguf(path) and path not in self._paths else is_chosen(path)
+
+
+def _tags_in(selection: Selection) -> list[str]:
+    return [pattern[1:] for pattern in selection.include if pattern[:1] == ":" and pattern not in selection.exclude]
+
+
+def _selector(group: GroupSpec, patterns: dict[str, list[str]]) -> Callable[[str], bool]:
+    """Return the selector of a group whose tags stand for these patterns."""
+    selections = []
+    for selection in selections_of(group):
+        added = [pattern for tag in _tags_in(selection) for pattern in patterns.get(tag, [])]
+        selections.append(replace(selection, include=(*selection.include, *added)))
+    first, *others = selections
+    return group_selector(replace(group, include=first.include, earlier=tuple(others)))
 
 
 def patterns_for(tag: str, paths: list[str]) -> list[str]:

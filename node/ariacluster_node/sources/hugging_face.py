@@ -26,8 +26,10 @@ T = TypeVar("T")
 JSON_WEIGHT = 3
 """A page is decoded in one step, which takes about three times its bytes. A mirror may still send 100,000 files at once."""
 
-_EXTENSION = re.compile(r"(?<=[^.])(?:-\d{5}-of-\d{5}\.gguf|\.gguf\.part\d+of\d+|\.[^.]+)\Z")
+_EXTENSION = re.compile(r"(?<=[^.])(?:-\d{5}-of-\d{5,6}\.(?:gguf|safetensors|bin)|\.gguf\.part\d+of\d+|\.[^.]+)\Z")
 """The end of a file's name that the name of its folder lacks."""
+
+_SHARD = re.compile(r"(?:\.safetensors)?-\d{5}-of-\d{5,6}\.(safetensors|bin)\Z")
 
 
 class _Revision(msgspec.Struct):
@@ -110,13 +112,18 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
 
 
 async def _add_file(walk: Walk, file: HubFolder) -> None:
-    """Add a file with all its parts: no program can load one part of a split GGUF file."""
+    """Add a file with all its parts and their index: no program can load one part of a model."""
+    index_path, index = _SHARD.sub(r".\1.index.json", file.path), None
     parent = file._replace(path=file.path.rpartition("/")[0])
     async for item in _files_in(walk, parent, "recursive=false"):
         if with_part(item.path, "*") == with_part(file.path, "*"):
             walk.add(_entry(parent, item))
+        elif item.path == index_path:
+            index = item
     if not walk.file_count:
         raise ListingFailed("listing.failed", error="failure.hub_path")
+    if index:
+        walk.add(_entry(parent, index))
 
 
 async def _check_access(walk: Walk) -> None:

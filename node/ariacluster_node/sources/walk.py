@@ -13,6 +13,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, shorten
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.sources.entry_table import EntryTable
+from ariacluster_node.sources.gguf import tags_of
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.namesakes import Namesakes
 from ariacluster_node.sources.pages import LimitReached, Pages
@@ -42,7 +43,8 @@ class Walk:
         self.spec, self.link, self.session = spec, spec.urls[0], session
         self.pages = pages
         group = spec.group or GroupSpec()
-        self._is_selected = path_patterns.group_selector(group)
+        # The files of a quantization can only be chosen among all files.
+        self._is_selected = path_patterns.group_selector(GroupSpec() if tags_of(group) else group)
         self._exclusions = [
             path_patterns.matcher(selection.exclude) for selection in path_patterns.selections_of(group)
         ]

@@ -99,6 +99,7 @@ class BulkActions:
             return BulkResult(
                 done_count=len(found), refused_count=refused_count, done=found, refused=refused, freed_bytes=freed_bytes
             )
+        scheduled = set(self._replica.state.scheduled) if request.action in ("remove", "delete") else set()
         task_ids = iter(found)
         while chunk := list(islice(task_ids, CHUNK_SIZE)):
             for task_id, refusal in zip(chunk, await run(chunk), strict=True):
@@ -109,7 +110,12 @@ class BulkActions:
                 if len(refused) < MAX_REPORTED:
                     refused.append(BatchItem(id=task_id, problem=problem_of(refusal)))
         return BulkResult(
-            done_count=len(done), refused_count=refused_count, done=done, refused=refused, freed_bytes=freed_bytes
+            done_count=len(done),
+            refused_count=refused_count,
+            done=done,
+            refused=refused,
+            freed_bytes=freed_bytes,
+            ended_schedules=len(scheduled.intersection(done)),
         )
 
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:

@@ -241,7 +241,37 @@ async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) ->
         assert (site.node.downloads / "files-a-one/one.bin").read_bytes() == b"1"
         links = f"{page}/two.bin\nhf.co/org/files/resolve/main/three.bin\n"
         await site.run("add", "--watch", "--node", site.node.name, "-i", "-", code=0, stdin=links, **environ)
-    assert [(site.node.downloads / name).read_bytes() for name in ("two.bin", "three.bin")] == [b"2", b"3"]
+        await site.run(
+            "add",
+            "--watch",
+            "--node",
+            site.node.name,
+            "hf://org/files/two.bin",
+            "-O",
+            "2.bin",
+            code=0,
+            stdin="",
+            **environ,
+        )
+        await site.run("add", "--watch", "hf://org/files/a", "-O", "named", code=0, stdin="", **environ)
+        ran = await site.run("add", "--dry-run", f"{page}/two.bin", "-O", "2.bin", code=1, **environ)
+        assert "single file" in ran.err
+    paths = ["files-two/two.bin", "files-three/three.bin", "2.bin", "named/one.bin"]
+    assert [(site.node.downloads / path).read_bytes() for path in paths] == [b"2", b"3", b"2", b"1"]
+
+
+async def test_links_of_one_model_are_added_as_if_each_were_alone(site: Site) -> None:
+    parts = {f"m-0000{number}-of-00003.gguf": b"%d" % number for number in (1, 2, 3)}
+    async with fake_hub("org/parts", parts | {"mmproj.gguf": b"p"}) as served:
+        links = [f"hf.co/org/parts/resolve/main/{name}" for name in [*list(parts)[:2], "mmproj.gguf"]]
+        ran = await site.run("add", "-o", "json", *links, HF_ENDPOINT=served.site.url)
+    found = [(task["name"], task["group"]["file_count"]) for task in json.loads(ran.out)]
+    assert found == [("parts-m", 3), ("parts-mmproj", 1)]
+
+
+async def test_named_list_refuses_a_token_that_it_would_ignore(site: Site) -> None:
+    ran = await site.run("add", "--group", "g", f"{site.url}/a", "--hf-token", "secret", code=2)
+    assert "--header" in ran.err
 
 
 async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site: Site, tmp_path: Path) -> None:
@@ -293,6 +323,8 @@ async def test_interval_is_set_shown_and_turned_off(site: Site) -> None:
     shown = (await site.run("task", "show", "daily")).out
     assert "every 1 d, replaces changed files" in shown
     assert "next check" in shown
+    await site.run("add", site.publish("weekly", {"a.txt": "1"}), "--every", "7d", "--paused")
+    assert "no longer synced" in (await site.run("task", "rm", "--search", "weekly", "--yes")).err
     await site.run("task", "edit", "daily", "--every", "off")
     assert "next check" not in (await site.run("task", "show", "daily")).out
     assert "Only a folder or model" in (await site.run("add", f"{link}a.txt", "--every", "1d", code=1)).err

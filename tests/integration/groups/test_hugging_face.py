@@ -133,6 +133,24 @@ async def test_any_part_of_a_split_file_brings_all_parts(node: Node) -> None:
     assert content(node.downloads / "split-Q8-m") == parts
 
 
+async def test_any_shard_brings_all_shards_and_their_index(node: Node) -> None:
+    wanted = {f"m-0000{number}-of-00002.safetensors": b"%d" % number for number in (1, 2)}
+    wanted["m.safetensors.index.json"] = b"{}"
+    async with hub("org/shards", wanted | {"m-00001-of-00002.bin": b"x", "m.bin.index.json": b"x"}) as served:
+        await add(node, "hf://org/shards/m-00002-of-00002.safetensors", hub=served.site.url)
+        missing = {"url": "hf://org/shards/m-00001-of-00009.safetensors", "hub": served.site.url}
+        _, problem = await node.post("/groups/preview", missing)
+    assert content(node.downloads / "shards-m") == wanted
+    assert "no such file" in problem["detail"]
+
+
+async def test_quantization_is_not_replaced_by_another_if_its_file_is_excluded(node: Node) -> None:
+    async with hub("org/picky", {"m-Q4_0.gguf": b"4", "m-UD-Q4_0.gguf": b"u", "mmproj.gguf": b"p"}) as served:
+        group = await add(node, "hf://org/picky:Q4_0", hub=served.site.url)
+        _, result = await node.post(f"/groups/{group['id']}/sync", {"exclude": ["m-Q4_0.gguf"]})
+    assert result["changes"]["new"]["count"] == 0
+
+
 async def test_models_of_one_name_land_side_by_side(node: Node) -> None:
     async with hub("org/twin", {"a": b"main"}) as served, hub("other/twin", {"a": b"other"}) as other:
         served.commit({"a": b"pr"}, "refs/pr/1")
@@ -161,6 +179,7 @@ async def test_renamed_repository_gets_the_token_after_the_redirect(node: Node) 
 
 async def test_errors_of_the_hub_are_explained_beforehand(node: Node) -> None:
     cases = {"wrong": "Check its name", "m@v9": "no such branch", "m/Q5": "no such file", "m": "Accept its terms"}
+    cases |= {"m/blob/main/config.json": "NAME@REVISION/PATH", "m/**/*.gguf": "--include", "d/x": "hf://datasets/"}
     async with hub("org/m", MODEL) as served:
         served.is_gated = True
         for link, advice in cases.items():

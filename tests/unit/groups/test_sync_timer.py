@@ -24,6 +24,7 @@ from tests.support.fakes.lister import FakeLister, FakeListing
 from tests.support.fakes.site import ROOM, FakeSite, SiteNode, until
 
 LINK = "http://origin/d/"
+HUB = "http://hub"
 
 
 class Home(FakeSite):
@@ -52,6 +53,13 @@ class Home(FakeSite):
     def serve(self, commit: str = "", link: str = LINK, **sizes: int) -> None:
         entries = [Entry(path=name, url=link + commit + name, size=size, version="1") for name, size in sizes.items()]
         self.listings[link] = FakeListing("index", link.split("/")[-2], entries, commit)
+
+    def serve_model(self, commit: str, *paths: str) -> None:
+        entries = [Entry(path=path, url=f"{HUB}/o/d/resolve/{commit}/{path}", size=1, version="1") for path in paths]
+        self.listings[f"{HUB}/o/d/tree/main"] = FakeListing("huggingface", "d", entries, commit)
+
+    async def files(self) -> set[str]:
+        return {entry.path async for entry in self.node.groups.downloaded.entries(self.group) if not entry.is_dropped}
 
     async def add(self, link: str = LINK, sync_every: int | None = DAY, **fields: Any) -> None:
         await self.node.groups.add(GroupCreate(url=link, sync_every=sync_every, **fields), by_owner=False)
@@ -257,7 +265,7 @@ async def test_schedule_changes_only_on_request(home: Home) -> None:
     await home.node.task_actions.edit("d", TaskPatch(priority="high"))
     assert home.group.spec.sync_schedule == SyncSchedule(DAY, replaces=True)
     await home.add(sync_every=MINUTE)
-    assert home.group.spec.sync_schedule == SyncSchedule(MINUTE, replaces=False)
+    assert home.group.spec.sync_schedule == SyncSchedule(MINUTE, replaces=True)
     await home.node.task_actions.edit("d", TaskPatch(sync_every=None))
     assert not home.node.replica.state.scheduled
 
@@ -278,3 +286,38 @@ async def test_invalid_schedules_are_refused(home: Home) -> None:
 def test_download_of_the_mirror_gets_no_schedule() -> None:
     with pytest.raises(InvalidInput, match="stays at its commit"):
         patched_schedule(TaskSpec(urls=(LINK,), group=GroupSpec(is_mirrored=True)), TaskPatch(sync_every=DAY))
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+async def test_check_follows_a_quantization_that_is_split(home: Home, replaces: bool) -> None:
+    home.serve_model("first", "m-Q4_K_M.gguf", "m-Q8_0.gguf", "mmproj-F16.gguf")
+    await home.add("hf://o/d:Q4_K_M", hub=HUB, replace=replaces, exclude=["mmproj*"])
+    await home.download()
+    parts = {f"Q4_K_M/m-0000{number}-of-00002.gguf" for number in (1, 2)}
+    home.serve_model("second", *parts, "m-Q8_0.gguf", "mmproj-F16.gguf")
+    await home.wait(DAY)
+    assert await home.files() - {"m-Q4_K_M.gguf"} == (parts if replaces else set())
+    assert home.shown.problem_code == ("" if replaces else "sync.changed")
+
+
+async def test_sync_fails_while_a_quantization_is_gone(home: Home) -> None:
+    home.serve_model("first", "m-Q4_K_M.gguf", "mmproj-F16.gguf")
+    await home.add("hf://o/d:Q4_K_M", hub=HUB, replace=True)
+    await home.download()
+    home.serve_model("second", "m-Q8_0.gguf", "mmproj-F16.gguf")
+    await home.wait(DAY)
+    assert "--exclude :Q4_K_M" in home.shown.problem
+    assert home.group.spec.group
+    assert home.group.spec.group.revision == "first"
+    await home.add("hf://o/d:Q8_0", hub=HUB)
+    await home.node.groups.sync("d", SyncRequest(exclude=[":Q4_K_M"]))
+    assert "m-Q8_0.gguf" in await home.files()
+
+
+async def test_check_fails_if_the_patterns_match_nothing_in_the_new_commit(home: Home) -> None:
+    home.serve_model("first", "m.bin")
+    await home.add("hf://o/d", hub=HUB, replace=True, include=["*.bin"])
+    await home.download()
+    home.serve_model("second", "m.safetensors")
+    await home.wait(DAY)
+    assert "leave out all files" in home.shown.problem

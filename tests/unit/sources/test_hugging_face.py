@@ -70,7 +70,12 @@ async def listed(tree: Script) -> list[Entry]:
         ("https://huggingface.co/gpt2/tree/main", "models/gpt2/tree/main"),
         ("hf://o/m/Q8_0/m-00002-of-00003.gguf", "o/m/tree/main/Q8_0/m-00001-of-00003.gguf"),
         ("hf://o/m/m.gguf.part12of13", "o/m/tree/main/m.gguf.part01of13"),
-        ("hf://o/m/m-00002-of-00003.safetensors", "o/m/tree/main/m-00002-of-00003.safetensors"),
+        ("hf://o/m/m-00002-of-00003.safetensors", "o/m/tree/main/m-00001-of-00003.safetensors"),
+        ("hf://o/m/train-00002-of-00003.parquet", "o/m/tree/main/train-00002-of-00003.parquet"),
+        ("hf://hf.co/o/m", "o/m/tree/main"),
+        ("hf://huggingface.co/datasets/o/m", "datasets/o/m/tree/main"),
+        ("https://huggingface.co/datasets/o/m/viewer", "datasets/o/m/tree/main"),
+        ("https://huggingface.co/datasets/o/m/viewer/default/train?row=1", "datasets/o/m/tree/main"),
         ("hf://o/m/a:b", "o/m/tree/main/a%3Ab"),
     ],
 )

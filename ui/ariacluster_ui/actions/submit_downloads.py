@@ -7,12 +7,16 @@ from typing import Any
 import msgspec
 from nicegui import ui
 
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
-from ariacluster.domain.hub_links import quantization_of
+from ariacluster.domain.hub_links import is_file_link, quantization_of
 from ariacluster.domain.task import DEFAULT_PRIORITY
+from ariacluster.domain.task_validation import is_plain_file
+from ariacluster.protocol import input_file
 from ariacluster.protocol.groups import GroupCreate
+from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
@@ -105,9 +109,11 @@ class AddDialog:
         pause = {PAUSE_METADATA: "true"} if form.get("values", {}).get("choose_files") else {}
         if text.strip():
             for_links = msgspec.structs.replace(options, options=options.options | pause)
-            result = await client.submit_list(text, for_links, key=key and f"{key}-list")
-            added += [item.id for item in result.results if item.id]
-            bad = {item.line: item for item in result.results if item.problem is not None}
+            results, rest = await add_hub_files(client, text, options, self._hub)
+            if rest.strip():
+                results += (await client.submit_list(rest, for_links, key=key and f"{key}-list")).results
+            added += [item.id for item in results if item.id]
+            bad = {item.line: item for item in results if item.problem is not None}
             lines = text.split("\n")
             rejected |= {lines[line - 1].strip(): item for line, item in sorted(bad.items()) if 0 < line <= len(lines)}
             remaining = rejected_text(text, bad)
@@ -135,7 +141,7 @@ class AddDialog:
         client, request = self._layout.store.client, parse_group(form)
         if folder := form.get("folder"):
             wanted = set(folder.get("wanted", []))
-            # The node adds the files of a quantization to `include`, so only `exclude` can leave one out.
+            # The node adds the tag of a quantization to `include`, so only `exclude` can leave out one of its files.
             may_include = not quantization_of(request.url or "", self._hub)
             include, exclude = narrow_patterns(
                 self._choices, wanted, request.include, request.exclude, may_include=may_include
@@ -168,6 +174,29 @@ class AddDialog:
 
         can_undo = len(added) <= MAX_UNDO
         self._layout.toast(t("add.done", n=len(added)), tone="ok", undo=undo if can_undo else None)
+
+
+async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub: str) -> tuple[list[BatchItem], str]:
+    """Add each file on Hugging Face as a group, as if it were alone. Return the results, and the text with their lines
+    left empty. A group that existed before has no `id` there, so that an undo doesn't remove it."""
+    lines, results = text.split("\n"), []
+    entries, errors = input_file.read(text)
+    invalid_lines = {error.line for error in errors}
+    invalid_entries = {error.entry for error in errors}
+    ends = [*(entry.line - 1 for entry in entries[1:]), len(lines)]
+    for entry, end in zip(entries, ends, strict=False):
+        link, task = entry.urls[0], entry.to_task(defaults)
+        is_hub_file = len(entry.urls) == 1 and is_file_link(link, hub)
+        if not is_hub_file or is_plain_file(link, task.out, task.checksum) or entry.line in invalid_entries:
+            continue
+        try:
+            result = await client.add_group(GroupCreate(url=link, defaults=msgspec.structs.replace(task, urls=None)))
+            results.append(BatchItem(id=result.task.id if result.created else None, line=entry.line))
+        except AriaClusterError as error:
+            results.append(BatchItem(problem=problem_of(error), line=entry.line))
+        for number in set(range(entry.line, end + 1)) - invalid_lines:
+            lines[number - 1] = ""
+    return results, "\n".join(lines)
 
 
 def _error_fields(error: AriaClusterError) -> dict[str, Any]:

@@ -40,7 +40,7 @@ def check_text(text: str, hub: str = "") -> dict[str, Any]:
         if is_folder and not is_alone:
             invalid[entry.line] = t("folder.not_alone")
             continue
-        # Among other links, a file on the hub is an ordinary download.
+        # Among other links, a file on the hub is added without a preview.
         is_model = is_alone and hub_links.is_hub_link(link, hub)
         try:
             address = folder_links.resolve(link, hub)[0] if is_folder or is_model else link
