@@ -374,6 +374,7 @@ def _group_facts(group: GroupResource) -> list[tuple[str, str | None]]:
         ("files", ", ".join(counts)),
         ("kept on", ", ".join(keeper.name for keeper in group.keepers)),
         ("revision", group.revision),
+        ("hf cache", group.cache_problem),
         ("include", shlex.join(group.include)),
         ("exclude", shlex.join(group.exclude)),
         *(("" if number else "skipped", line) for number, line in enumerate(skipped_lines(group.skipped))),

@@ -225,6 +225,10 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     exclude: list[str] = []
     skipped: SkippedResource = SkippedResource()
     sync: SyncScheduleResource | None = None
+    cache_problem: str = ""
+    """Why programs don't find a model by its name although a keeper has `hf_cache`, and what to do."""
+    cache_problem_code: str = ""
+    cache_problem_values: Values = {}
 
 
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -76,6 +76,7 @@ from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.mirror import Mirror
 from ariacluster_node.models.mirror_downloads import MirrorDownloads
+from ariacluster_node.models.provenance import why_unlinked
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.sources.interface import Lister
@@ -428,7 +429,14 @@ class Wiring:
             self.copy_keeper,
             peer_client,
         )
-        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, attention, clock)
+        self.task_actions = task_actions = TaskActions(
+            replica,
+            node_status,
+            self.submissions,
+            attention,
+            clock,
+            lambda group: why_unlinked(group, replica.state, self.hub_choice.default_hub),
+        )
         task_index = TaskIndex(replica, node_status, clock)
         self.contents = TaskContents(self.documents, self.task_files)
         task_query = TaskQuery(replica, task_actions, node_actions, task_index, attention, self.contents, clock)

@@ -168,6 +168,8 @@ class GroupAdder:
             output.record(result.task)
         if output.for_people and result.suggests_hf_cache:
             output.say(to_text("hf_cache.hint"))
+        if output.for_people and result.task.group and result.task.group.cache_problem:
+            output.say(result.task.group.cache_problem)
 
     async def _report_preview(self, client: NodeClient, request: GroupCreate, preview: GroupPreview) -> None:
         """Print the preview, and raise the error that adding it would."""

@@ -4,6 +4,6 @@ Entry point: `cache_keeper.py` for the cache of Hugging Face, and `mirror.py` fo
 
 Invariants:
 - A program runs what it finds under a name, so only the groups that `provenance.py` accepts stand for a repository.
-- A link follows its path, so it is removed before this node publishes anything else there.
+- A link leads to a pin (`storage/pins.py`), never to a path that a download can write. A pin goes when its file does.
 - In the cache, a node removes only links to its files and its own links, and replaces only refs.
 """

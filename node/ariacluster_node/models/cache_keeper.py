@@ -8,6 +8,7 @@ import errno
 import os
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -20,16 +21,17 @@ from ariacluster.domain.file_names import split_path
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
 from ariacluster.domain.task import CopyState, GroupSpec, Task
+from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.copy_keeper import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
 from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
 from ariacluster_node.models.known_models import oid_of
 from ariacluster_node.models.provenance import genuine_repository
-from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.download_folder import in_thread
-from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile
+from ariacluster_node.storage.pins import NoHardLinks
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import WakeEvent, in_turns, run_all, until_next
 from ariacluster_node.tasks.listings import Listings
@@ -71,7 +73,7 @@ class CacheKeeper:
         self._files = files
         self._listings = listings
         self._default_hub = default_hub
-        self._links = CacheLinks(settings.data_folder / "hf-cache.sqlite")
+        self._links = CacheLinks(settings.data_folder / "hf-cache.sqlite", files.pins)
         self._snapshots: dict[str, Snapshot] = {}
         self._linked: dict[str, _Status] = {}
         """By group: the status right after it was linked. It is not linked again until that changes."""
@@ -83,7 +85,6 @@ class CacheKeeper:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._changed: set[str] = set()
         self._wake = WakeEvent()
-        files.guard_paths_with(self._links.vacating)
         if self._cache:
             replica.watch(self._on_applied)
 
@@ -126,9 +127,10 @@ class CacheKeeper:
                 await self._update(self._changed.pop())
 
     async def _audit(self) -> None:
-        self._snapshots = await self._on_disk(self._links.snapshots) | self._snapshots
+        with suppress(_CacheFailed):  # Without the ledger, the links are made anew.
+            self._snapshots = await self._on_disk(self._links.snapshots) | self._snapshots
         is_first_round = True
-        while self._cache or self._snapshots:
+        while await self._discard_stray_pins() or self._cache or self._snapshots:
             await self._check_cache()
             is_ready = self._replica.has_own_tasks
             for task_id, group in self._audited().items():
@@ -137,6 +139,18 @@ class CacheKeeper:
                     await asyncio.sleep(1 / AUDITED_TASKS_PER_S + group.listing.file_count / AUDITED_FILES_PER_S)
             is_first_round = is_first_round and not is_ready
             await asyncio.sleep(until_next(START_INTERVAL_S if is_first_round else AUDIT_INTERVAL_S))
+
+    async def _discard_stray_pins(self) -> bool:
+        """Remove the pins that the ledger doesn't know. Return whether there were any, or their folder can't be read."""
+        try:
+            stray = await self._on_disk(self._files.pins.tasks) - self._snapshots.keys()
+            for task_id in stray:
+                async with self._locks.setdefault(task_id, asyncio.Lock()):
+                    if task_id not in self._snapshots:
+                        await self._on_disk(self._files.pins.discard, task_id)
+        except _CacheFailed:
+            return True
+        return bool(stray)
 
     def _audited(self) -> dict[str, Task]:
         state = self._replica.state
@@ -160,7 +174,7 @@ class CacheKeeper:
         try:
             async with self._locks.setdefault(task_id, asyncio.Lock()):
                 await self._reconcile(task_id, is_whole)
-        except _CacheFailed as error:
+        except (_CacheFailed, NoHardLinks) as error:
             self._problems[task_id] = error.message
         except AriaClusterError as error:  # The files or the listing are out of reach.
             log.debug("links postponed", task=task_id, reason=error.detail)
@@ -177,15 +191,17 @@ class CacheKeeper:
             self._linked.pop(task_id, None)
             await self._remove(task_id)
             return
-        if old and self._is_outdated(old, group):
+        if old and Path(old.repository).parent != self._cache:
             await self._remove(task_id)
         copy = group.copy_in(self._files.folder)
-        if is_whole or (listed and group.result and copy and copy.state is CopyState.STORED):
+        if is_whole or (listed and group.result and copy and copy.state is CopyState.STORED and not copy.surplus):
             status = await self._remove_faulty(group)
             if is_whole or self._needs_links(task_id, status):
                 self._linked[task_id] = status._replace(working_links=await self._link(group, repository))
         elif old:
             await self._remove_faulty(group)
+        if snapshot := self._snapshots.get(task_id):
+            await self._on_disk(self._links.write_refs, snapshot.repository)
 
     def _needs_links(self, task_id: str, status: _Status) -> bool:
         """Deleted links come back only in the second round, so that `hf cache rm` can finish."""
@@ -201,19 +217,11 @@ class CacheKeeper:
         """Return what the group stands for, if this node may have links to its files."""
         copy = group.copy_in(self._files.folder)
         is_deleted = self._replica.state.removed_ids.get(group.id)
-        if self._cache is None or copy is None or copy.surplus or is_deleted:
+        if self._cache is None or copy is None or is_deleted:
             return None
         repository = genuine_repository(group, self._replica.state, self._default_hub)
         # In the cache, `--` stands for the slash, so such a name would be that of another repository.
         return repository if repository and "--" not in repository.id else None
-
-    def _is_outdated(self, old: Snapshot, group: Task) -> bool:
-        """Return whether the links are in a former cache, or another node of this folder may replace their files unseen."""
-        if Path(old.repository).parent != self._cache:
-            return True
-        folder = folders_of(self._replica.state.members).get(self._files.folder)
-        is_shared = folder is not None and len(folder.members) > 1
-        return is_shared and _replaced_at(group) > _replaced_at(old.group)
 
     async def _remove_faulty(self, group: Task) -> _Status:
         """Remove the links of the files that are changed, replaced or gone."""
@@ -227,7 +235,11 @@ class CacheKeeper:
 
     def _leads_to(self, files: dict[int, ManifestFile], link: Link) -> bool:
         file = files.get(link.number)
-        return file is not None and file.changed_at == link.changed_at and f"{self._root}/{file.path}" == link.file
+        if file is None or file.changed_at != link.changed_at:
+            return False
+        with suppress(FileNotFoundError):
+            return os.path.samefile(link.pin, self._root / file.path)
+        return False
 
     async def _intact_files(self, task_id: str, numbers: range) -> dict[int, ManifestFile]:
         """Raises `Unavailable` if their disk is away. Their links stay then."""
@@ -245,8 +257,13 @@ class CacheKeeper:
             return 0
         folder = self._cache / f"{repository.kind}--{repository.id.replace('/', '--')}"
         snapshot = Snapshot(
-            group=group, repository=str(folder), commit=spec.revision, ref=_ref_of(repository.revision, spec.revision)
+            group=group,
+            repository=str(folder),
+            commit=spec.revision,
+            ref=_ref_of(repository.revision, spec.revision),
+            is_part=bool(repository.path or spec.include),
         )
+        pins_by_dir: dict[str, Path] = {}
         self._snapshots[group.id] = snapshot
         count = 0
         for index in range(len(spec.listing.pages)):
@@ -257,8 +274,14 @@ class CacheKeeper:
                 if entry is None or entry.is_dropped or number in spec.gone or not file.is_for(entry):
                     continue
                 if (path := _path_of(entry, repository)) and _OID.fullmatch(oid := oid_of(entry)):
-                    paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{self._root}/{file.path}"
-                    links.append((Link(group.id, number, file.changed_at, str(folder), *paths), file.fingerprint))
+                    if (dir := file.path.rpartition("/")[0]) not in pins_by_dir:
+                        pins_by_dir[dir] = await self._on_disk(self._files.pins.prepare, group.id, dir)
+                    paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{pins_by_dir[dir]}/{number}-{oid}"
+                    links.append((Link(group.id, number, file.changed_at, str(folder), *paths), file))
+                    if not (
+                        file.is_hashed or file.checksum
+                    ):  # Nothing else could vouch for it if its fingerprint is lost.
+                        await self._files.digests(group.id, number, file.size // BLOCK_BYTES)
             await self._on_disk(self._links.add, snapshot, links)
             count += len(links)
         await self._on_disk(self._links.write_refs, snapshot.repository)
@@ -279,8 +302,10 @@ class CacheKeeper:
     async def _on_disk(self, work: Callable[..., T], *arguments: object) -> T:
         try:
             return await in_thread("storage.cannot_write", work, *arguments)
+        except NoHardLinks:
+            raise
         except Unavailable as error:
-            raise _CacheFailed(error.message) from None
+            raise _CacheFailed(message("hf_cache.unwritable", error=error.message)) from None
 
 
 def _prepare(cache: Path) -> None:
@@ -292,10 +317,6 @@ def _prepare(cache: Path) -> None:
 
 def _is_from_hub(task: Task) -> bool:
     return task.spec.group is not None and task.spec.group.source == SOURCE
-
-
-def _replaced_at(group: Task) -> int:
-    return group.listing.replaced_at if group.listing else 0
 
 
 def _ref_of(revision: str, commit: str) -> str:

@@ -1,7 +1,7 @@
 """This node's links in the cache of Hugging Face (huggingface.co/docs/hub/local-cache). Blocking; raises `OSError`.
 
-A file has two links, as in `hf`: its pointer `snapshots/COMMIT/PATH` leads to `blobs/OID`, and that to the download folder.
-`hf cache rm` deletes the target of the first hop, and so never reaches the file.
+A file has two links, as in `hf`: its pointer `snapshots/COMMIT/PATH` leads to `blobs/OID`, and that to its pin in the download
+folder (`storage/pins.py`). Some versions of `hf` delete what they find at the end of all links.
 
 A link is recorded in a ledger before it is made, and forgotten after it is removed. All else in the cache is the user's.
 """
@@ -19,17 +19,17 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.task import Task
-from ariacluster_node.storage.safe_paths import fingerprint_of
+from ariacluster_node.storage.interface import ManifestFile
+from ariacluster_node.storage.pins import Pins
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS snapshots (task TEXT PRIMARY KEY, repository TEXT, data BLOB);
 CREATE TABLE IF NOT EXISTS refs (path TEXT PRIMARY KEY, own_commit TEXT, former_commit TEXT);
 CREATE TABLE IF NOT EXISTS links (
-  task TEXT, number INTEGER, changed_at INTEGER, repository TEXT, pointer TEXT, blob TEXT, file TEXT, borrows_blob INTEGER,
-  folded_file TEXT, PRIMARY KEY (task, pointer));
+  task TEXT, number INTEGER, changed_at INTEGER, repository TEXT, pointer TEXT, blob TEXT, pin TEXT, borrows_blob INTEGER,
+  PRIMARY KEY (task, pointer));
 CREATE INDEX IF NOT EXISTS by_number ON links (task, number);
 CREATE INDEX IF NOT EXISTS by_blob ON links (blob, pointer);
-CREATE INDEX IF NOT EXISTS by_file ON links (folded_file);
 """
 
 
@@ -43,6 +43,16 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     commit: str
     ref: str
     """The branch or tag that the hub has resolved to the commit; empty if the link names the commit itself."""
+    is_part: bool = False
+    """The link names a path, or its patterns include only some files."""
+
+    @property
+    def rank(self) -> tuple[bool, bool, bool, int]:
+        """A ref goes to the broadest selection, and then to the latest, because a model doesn't load from a part."""
+        spec = self.group.spec.group
+        assert spec is not None
+        # Only a link without a path has a tree.
+        return not self.is_part, bool(spec.tree), not spec.exclude, spec.listing.listed_at
 
     @property
     def folder(self) -> Path:
@@ -59,7 +69,7 @@ class Link(NamedTuple):
     repository: str
     pointer: str
     blob: str
-    file: str
+    pin: str
     borrows_blob: bool = False
     """The blob was there already, so only the pointer is this node's."""
 
@@ -67,7 +77,8 @@ class Link(NamedTuple):
 class CacheLinks:
     """Makes and removes links, and keeps their ledger in the file `ledger`."""
 
-    def __init__(self, ledger: Path) -> None:
+    def __init__(self, ledger: Path, pins: Pins) -> None:
+        self._pins = pins
         self._path = ledger
         self._lock = threading.RLock()
         self._connection: sqlite3.Connection | None = None
@@ -83,19 +94,18 @@ class CacheLinks:
                 rows = ledger.execute("SELECT task, data FROM snapshots").fetchall()
         return {task_id: msgspec.msgpack.decode(data, type=Snapshot) for task_id, data in rows}
 
-    def add(self, snapshot: Snapshot, links: Sequence[tuple[Link, str]]) -> None:
-        """Link the files that still have the fingerprint with which they were found intact."""
-        with self._lock:
-            intact = [link for link, fingerprint in links if _has_fingerprint(link.file, fingerprint)]
-            with self._ledger() as ledger:
-                row = snapshot.group.id, snapshot.repository, msgspec.msgpack.encode(snapshot)
-                ledger.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", row)
-                for link in intact:
-                    values = *link._replace(borrows_blob=self._borrows_blob(link)), link.file.casefold()
-                    ledger.execute("REPLACE INTO links VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
-            for link in intact:
-                _make_link(link.blob, link.file)
-                if os.path.exists(link.blob):
+    def add(self, snapshot: Snapshot, links: Sequence[tuple[Link, ManifestFile]]) -> None:
+        """Link the files that are still as they were found intact. Also raises `NoHardLinks`."""
+        with self._ledger() as ledger:
+            row = snapshot.group.id, snapshot.repository, msgspec.msgpack.encode(snapshot)
+            ledger.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", row)
+            for link, _ in links:
+                values = link._replace(borrows_blob=self._borrows_blob(link))
+                ledger.execute("REPLACE INTO links VALUES (?, ?, ?, ?, ?, ?, ?, ?)", values)
+            ledger.commit()
+            for link, file in links:
+                if self._pins.add(Path(link.pin), file):
+                    _make_link(link.blob, link.pin)
                     _make_link(link.pointer, _first_hop(link))
 
     def remove(self, task_id: str, numbers: range, stays: Callable[[Link], bool]) -> int:
@@ -113,19 +123,6 @@ class CacheLinks:
         """Return the highest number of a linked file; 0 if the group has no links."""
         with self._ledger() as ledger:
             return ledger.execute("SELECT max(number) FROM links WHERE task = ?", [task_id]).fetchone()[0] or 0
-
-    @contextmanager
-    def vacating(self, path: Path) -> Iterator[None]:
-        """Remove the links to a file or into a folder, and make none until the block has put something else there."""
-        with self._lock:
-            if self._path.exists():
-                # The disk may ignore case.
-                name = str(path).casefold()
-                condition = "folded_file = ? OR folded_file BETWEEN ? AND ?"
-                with self._ledger():
-                    for link in self._select(condition, name, f"{name}/", f"{name}/\U0010ffff"):
-                        self._unlink(link)
-            yield
 
     def tidy(self, task_id: str) -> bool:
         """Clean up after the removed links of a group. Return whether it has any left; if not, it is forgotten.
@@ -148,12 +145,17 @@ class CacheLinks:
             return False
 
     def write_refs(self, repository: str) -> None:
-        """Point the refs of a repository to this node's snapshots, unless `hf` or another group has resolved them later."""
+        """Point each ref of a repository to the best of this node's snapshots, unless `hf` has a better one."""
         with self._ledger() as ledger:
-            for (data,) in ledger.execute("SELECT data FROM snapshots WHERE repository = ?", [repository]).fetchall():
-                snapshot = msgspec.msgpack.decode(data, type=Snapshot)
-                if snapshot.ref and snapshot.folder.is_dir() and self.last_number(snapshot.group.id):
-                    self._write_ref(ledger, snapshot)
+            rows = ledger.execute("SELECT data FROM snapshots WHERE repository = ?", [repository]).fetchall()
+            snapshots = (msgspec.msgpack.decode(data, type=Snapshot) for (data,) in rows)
+            best = {
+                snapshot.ref: snapshot
+                for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.rank)
+                if snapshot.ref and snapshot.folder.is_dir() and self.last_number(snapshot.group.id)
+            }
+            for snapshot in best.values():
+                self._write_ref(ledger, snapshot)
 
     def close(self) -> None:
         with self._lock:
@@ -176,6 +178,8 @@ class CacheLinks:
                     connection.commit()
             except sqlite3.Error as error:
                 self.close()
+                if type(error) is sqlite3.DatabaseError:  # Its subclasses don't mean that the file is damaged.
+                    self._path.unlink(missing_ok=True)
                 raise OSError(errno.EIO, str(error), str(self._path)) from error
 
     def _select(self, condition: str, *values: object) -> list[Link]:
@@ -186,23 +190,25 @@ class CacheLinks:
     def _borrows_blob(self, link: Link) -> bool:
         if os.path.lexists(link.pointer):
             return bool(self._select("blob = ? AND pointer = ? AND borrows_blob", link.blob, link.pointer))
-        return os.path.lexists(link.blob)
+        return os.path.exists(link.blob)
 
     def _unlink(self, link: Link) -> None:
         """Remove the links of a file, as far as no other file needs them, and `hf` has not made them its own."""
         assert self._connection is not None
         others = "blob = ? AND NOT (task = ? AND pointer = ?)"
         key = link.blob, link.task, link.pointer
+        if not self._select(f"{others} AND pin = ? LIMIT 1", *key, link.pin):
+            self._pins.remove(Path(link.pin))  # This comes first, so that a faulty cache keeps no space.
         heirs = self._select(f"{others} LIMIT 1", *key)
         target = _target_of(link.blob)
-        has_own_blob = target == link.file or bool(self._select("blob = ? AND file = ? LIMIT 1", link.blob, target))
+        has_own_blob = target == link.pin or bool(self._select("blob = ? AND pin = ? LIMIT 1", link.blob, target))
         is_own_pointer = link.borrows_blob or has_own_blob or not os.path.lexists(link.blob)
         is_shared_pointer = self._select(f"{others} AND pointer = ?", *key, link.pointer)
         if is_own_pointer and not is_shared_pointer and _target_of(link.pointer) == _first_hop(link):
             os.unlink(link.pointer)
-        if target == link.file and heirs:
-            _replace(Path(link.blob), lambda temporary: temporary.symlink_to(heirs[0].file))
-        elif target == link.file:
+        if target == link.pin and heirs:
+            _replace(Path(link.blob), lambda temporary: temporary.symlink_to(heirs[0].pin))
+        elif target == link.pin:
             os.unlink(link.blob)
         self._connection.execute("DELETE FROM links WHERE task = ? AND pointer = ?", (link.task, link.pointer))
         self._removed[link.task].append(link)
@@ -213,10 +219,13 @@ class CacheLinks:
         path = Path(snapshot.repository, "refs", snapshot.ref)
         resolved_ns = snapshot.group.listing.listed_at * 1_000_000
         current = _read_ref(path)
-        if current == snapshot.commit or (current and path.stat().st_mtime_ns > resolved_ns):
+        if current == snapshot.commit:
             return
-        own = ledger.execute("SELECT former_commit FROM refs WHERE path = ? AND own_commit = ?", (str(path), current))
-        [former] = own.fetchone() or [current]
+        query = "SELECT former_commit FROM refs WHERE path = ? AND own_commit = ?"
+        own = ledger.execute(query, (str(path), current)).fetchone()
+        if current and not own and (path.stat().st_mtime_ns > resolved_ns or _lacks_files_of(snapshot, current)):
+            return
+        [former] = own or [current]
         ledger.execute("REPLACE INTO refs VALUES (?, ?, ?)", (str(path), snapshot.commit, former))
         _set_ref(path, snapshot.commit, resolved_ns)
 
@@ -238,11 +247,11 @@ class CacheLinks:
                 ledger.execute("DELETE FROM refs WHERE path = ?", [name])
 
 
-def _has_fingerprint(path: str, fingerprint: str) -> bool:
-    try:
-        return fingerprint_of(os.lstat(path)) == fingerprint
-    except OSError:
-        return False
+def _lacks_files_of(snapshot: Snapshot, commit: str) -> bool:
+    """Return whether the snapshot is only a part, and that of another commit has further files."""
+    other = snapshot.folder.parent / commit
+    paths = other.rglob("*") if snapshot.is_part and commit.isalnum() else ()
+    return any(not (snapshot.folder / path.relative_to(other)).exists() for path in paths)
 
 
 def _first_hop(link: Link) -> str:
@@ -255,8 +264,10 @@ def _target_of(path: str | Path) -> str:
 
 
 def _make_link(path: str, target: str) -> None:
-    """Make a symbolic link, unless something has its name."""
-    if not os.path.lexists(path):
+    """Make a symbolic link, unless something that works has its name."""
+    if not os.path.exists(path):
+        if os.path.islink(path):
+            os.unlink(path)
         os.makedirs(os.path.dirname(path), exist_ok=True)
         with suppress(FileExistsError):
             os.symlink(target, path)

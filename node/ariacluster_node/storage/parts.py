@@ -295,7 +295,7 @@ class PartPublisher:
             if permissions := prepare(file.row.path.rpartition("/")[0], True):
                 permissions.apply(Path(file.source))
             target = f"{self._root}/{file.row.path}"
-            if not rename_or_copy(Path(file.source), Path(target), functools.partial(self._move, file.row, target)):
+            if not rename_or_copy(Path(file.source), Path(target), functools.partial(_move, file.row, target)):
                 # Another node of this folder may have published the same file since the plan.
                 if not (row := self._plan(head, file, None)).fingerprint:
                     raise Unavailable(OTHER_CONTENT, path=row.path)
@@ -316,10 +316,6 @@ class PartPublisher:
             with suppress(FileNotFoundError):  # Somebody has taken it away already.
                 sync_path(folder)
         return rows
-
-    def _move(self, row: ManifestFile, target: str, source: Path) -> bool:
-        with self._publisher.vacating(Path(target)):
-            return _move(row, target, source)
 
 
 def with_error(row: ManifestFile | None, wanted: ManifestFile, error: str) -> ManifestFile:

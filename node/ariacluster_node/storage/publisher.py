@@ -11,7 +11,7 @@ import os
 import stat
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -62,8 +62,6 @@ class Publisher:
         self._ignores_case = functools.cache(lambda disk: os.path.exists(disk + STAGING.upper()))
         self.folders_lock = threading.RLock()
         """Keeps a folder from being removed as empty between its creation and its first file."""
-        self.vacating: Callable[[Path], AbstractContextManager[object]] = nullcontext
-        """Encloses each rename to a path, so that no symbolic link to its former file leads to the new one."""
 
     def plan(self, manifest: Manifest, staged: Mapping[int, Path], scratch: Path, reserved: set[str]) -> Manifest:
         """Return the manifest with paths and renames for the `staged` files, by number. One that has paths already gets these
@@ -218,9 +216,8 @@ class Publisher:
                 with suppress(OSError):
                     self._folder.add_disk(dir)
             ctimes.update(_ctimes_in_tree(path, move, files))
-            with self.vacating(target):
-                has_replaced = bool(move.replaces) and self._overwrite(path, move)
-                return has_replaced or move_to_free_name(path, target, reserved=is_retry)
+            has_replaced = bool(move.replaces) and self._overwrite(path, move)
+            return has_replaced or move_to_free_name(path, target, reserved=is_retry)
 
         return ctimes if rename_or_copy(source, target, rename) else None
 

@@ -14,7 +14,7 @@ import os
 import posixpath
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from math import inf
 from pathlib import Path, PurePosixPath
@@ -44,6 +44,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
 from ariacluster_node.storage.open_files import LocalFile, StoredFile
 from ariacluster_node.storage.parts import Forecast, PartPublisher, digest_of_small, path_in, without_place
+from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (
     DATA,
@@ -94,6 +95,7 @@ class StoredFiles:
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, node_name: str) -> None:
         self.account = DiskAccount(folder.root)
+        self.pins = Pins(folder, manifests)
         self._root = folder.root
         self._folder = folder
         self._manifests = manifests
@@ -118,10 +120,6 @@ class StoredFiles:
     def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
         """Set `Manifests.fate_of`."""
         self._manifests.fate_of = fate_of
-
-    def guard_paths_with(self, vacating: Callable[[Path], AbstractContextManager[object]]) -> None:
-        """Set `Publisher.vacating`."""
-        self._publisher.vacating = vacating
 
     async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
         """Run the query in a thread."""
@@ -587,12 +585,13 @@ class StoredFiles:
         return list(filter(TASK_ID.fullmatch, found))
 
     async def discard_abandoned(self, members: Container[str], has_ended: Callable[[str], bool]) -> None:
-        """Delete the unfinished files that former members have left here, if their task `has_ended`."""
+        """Delete the unfinished files and pins that former members have left here, if their task `has_ended`."""
 
         def discard() -> None:
             for own in self._folder.stagings():
                 for node in (path for path in own.parent.glob("*") if path.name not in members and path != own):
-                    for path in (*node.glob("*"), *node.glob(f"{_INCOMING}/*")) if TASK_ID.fullmatch(node.name) else ():
+                    paths = (*node.glob("*"), *node.glob(f"{_INCOMING}/*"), *node.glob(f"{PINS}/*"))
+                    for path in paths if TASK_ID.fullmatch(node.name) else ():
                         if has_ended(path.name) and not (node.is_symlink() or path.parent.is_symlink()):
                             remove(path)
 

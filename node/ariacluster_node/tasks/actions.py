@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
@@ -67,7 +67,9 @@ class TaskActions:
         submissions: Submissions,
         attention: AttentionIndex,
         clock: Clock,
+        why_unlinked: Callable[[Task], str],
     ) -> None:
+        self._why_unlinked = why_unlinked
         self._attention = attention
         self._replica = replica
         self._node_status = node_status
@@ -226,7 +228,10 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
-        return map(TaskResources(self._replica, self._node_status, self._attention, self._clock.now()).describe, tasks)
+        resources = TaskResources(
+            self._replica, self._node_status, self._attention, self._clock.now(), self._why_unlinked
+        )
+        return map(resources.describe, tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 

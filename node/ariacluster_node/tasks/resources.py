@@ -1,5 +1,6 @@
 """Describe tasks for the API, with their live progress and the reason why they wait."""
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -54,7 +55,15 @@ ALMOST_DONE = 99.99
 class TaskResources:
     """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses, attention: AttentionIndex, now: int) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        attention: AttentionIndex,
+        now: int,
+        why_unlinked: Callable[[Task], str],
+    ) -> None:
+        self._why_unlinked = why_unlinked
         self._replica = replica
         self._node_status = node_status
         self._now = now
@@ -105,6 +114,8 @@ class TaskResources:
         completed = file_count if task.result else min(counts.completed_files, file_count)
         failed = min(counts.failed_files, file_count - completed)
         by_status = {"completed": completed, "failed": failed, "pending": file_count - completed - failed}
+        keepers = (node for folder in keeping_folders(task, self._folders) for node in self._folders[folder].members)
+        cache_problem = self._why_unlinked(task) if any(node.hf_cache for node in keepers) else ""
         return GroupResource(
             file_count=file_count,
             files_by_status={status: count for status, count in by_status.items() if count},
@@ -116,6 +127,7 @@ class TaskResources:
             exclude=list(spec.exclude),
             skipped=SkippedResource.of(spec.listing.skipped),
             sync=_sync_schedule(task, self._now),
+            **text_fields("cache_problem", cache_problem),
         )
 
     def _waits_for_unreachable_nodes(self, task: Task) -> bool:

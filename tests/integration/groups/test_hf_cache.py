@@ -50,6 +50,10 @@ def folder_of(node: Node, served: Hub) -> Path:
     return cache_of(node) / name.replace("/", "--")
 
 
+def pins_of(node: Node, task_id: str) -> list[Path]:
+    return list(node.downloads.glob(f".ariacluster/*/pins/{task_id}/*"))
+
+
 async def eventually(condition: Callable[[], bool], description: str) -> None:
     async def holds() -> bool:
         try:
@@ -120,6 +124,10 @@ async def add(node: Node, url: str, **fields: Any) -> str:
     return await completed(node, "/groups", {"url": url, **fields})
 
 
+async def cache_problem(node: Node, task_id: str) -> str:
+    return str((await node.get(f"/tasks/{task_id}"))[1]["group"]["cache_problem_code"])
+
+
 async def remove(node: Node, task_id: str, *, with_files: bool = True) -> None:
     status, problem = await node.call("DELETE", f"/tasks/{task_id}?data={str(with_files).lower()}")
     assert status < 300, problem
@@ -141,7 +149,7 @@ async def test_client_loads_by_name_offline_on_a_node_that_did_not_download(
     if kind == "model":
         assert await client_of(other).download(name) == snapshot
     assert isinstance(file, Path)
-    assert file.resolve() == other.downloads / f"whole-{kind}" / "model.bin"
+    assert file.samefile(other.downloads / f"whole-{kind}" / "model.bin")
 
 
 @pytest.mark.slow
@@ -169,6 +177,56 @@ async def test_client_neither_downloads_nor_deletes_nor_overwrites_our_files(nod
         assert by_name(node, served) == newer
 
 
+async def test_client_that_deletes_through_all_links_leaves_our_files(node: Node) -> None:
+    """That is how huggingface_hub 0.x and 1.x delete a revision."""
+    async with trusted_hub(node, "org/pruned") as served:
+        group = await add(node, "hf://org/pruned")
+        for target in {(folder_of(node, served) / "snapshots" / served.sha() / path).resolve() for path in MODEL}:
+            target.unlink()
+        assert files_in(node.downloads / "pruned") == MODEL
+        await remove(node, group)
+        await eventually(lambda: not (node.downloads / "pruned").exists(), "the files still count as ours")
+        await eventually(lambda: not (pins_of(node, group) or folder_of(node, served).exists()), "nothing is left")
+
+
+async def test_part_of_a_later_commit_leaves_the_name_to_the_model(node: Node) -> None:
+    async with trusted_hub(node, "org/later") as served:
+        await add(node, "hf://org/later", exclude=["onnx"])
+        before = by_name(node, served)
+        served.commit(MODEL | {"README.md": b"new"})
+        await add(node, "hf://org/later/onnx")
+        assert by_name(node, served) == before
+
+
+@pytest.mark.slow
+async def test_deleted_ref_comes_back(node: Node) -> None:
+    async with trusted_hub(node, "org/unnamed") as served:
+        await add(node, "hf://org/unnamed")
+        (folder_of(node, served) / "refs" / "main").unlink()
+        await eventually(lambda: by_name(node, served) == MODEL, "the ref is back")
+
+
+@pytest.mark.slow
+async def test_links_and_space_go_when_a_model_is_moved_away(cluster: Cluster, node: Node) -> None:
+    other = cluster.nodes[1]
+    async with trusted_hub(node, "org/moved") as served:
+        group = await add(node, "hf://org/moved", defaults={"node": node.name})
+        assert pins_of(node, group)
+        await node.call("POST", f"/tasks/{group}/move", {"node": other.name}, as_owner(node))
+        await eventually(lambda: by_name(other, served) == MODEL, "the new keeper has links")
+        await eventually(lambda: not (node.downloads / "moved").exists(), "the files are deleted")
+        await eventually(lambda: not (pins_of(node, group) or folder_of(node, served).exists()), "nothing is left")
+
+
+async def test_model_from_another_hub_says_why_it_has_no_links(node: Node) -> None:
+    async with hub("org/foreign", MODEL) as served:
+        group = await add(node, "hf://org/foreign", hub=served.site.url)
+        assert await cache_problem(node, group) == "hf_cache.other_hub"
+        await node.call("PATCH", "/settings", {"hf_endpoint": served.site.url}, as_owner(node))
+        assert not await cache_problem(node, group)
+        await eventually(lambda: by_name(node, served) == MODEL, "the advice works")
+
+
 async def test_download_of_the_client_is_as_before_once_ours_is_removed(node: Node) -> None:
     async with trusted_hub(node, "org/theirs") as served:
         await client_of(node, served).download("org/theirs")
@@ -190,10 +248,13 @@ async def test_links_follow_a_sync_and_never_mix_two_commits(node: Node) -> None
         assert (node.downloads / "synced" / "new.txt").exists()
         assert by_name(node, served) == MODEL
         assert os.listdir(folder_of(node, served) / "snapshots") == [first]
+        assert await cache_problem(node, group) == "hf_cache.mixed"
 
         await completed(node, f"/groups/{group}/sync", {"replace": True})
         assert by_name(node, served) == newer
         assert os.listdir(folder_of(node, served) / "snapshots") == [served.sha()]
+        assert not await cache_problem(node, group)
+        assert {pin.stat().st_nlink for pin in pins_of(node, group)} == {2}
 
         newer = {path: content for path, content in newer.items() if path != "new.txt"}
         served.commit(newer)
@@ -217,11 +278,12 @@ async def test_selections_share_a_snapshot_and_a_commit_gets_no_ref(node: Node) 
 
 async def test_links_stay_with_the_files_of_a_removed_download_until_one_is_edited(node: Node) -> None:
     async with trusted_hub(node, "org/kept") as served:
-        await remove(node, await add(node, "hf://org/kept"), with_files=False)
+        await remove(node, group := await add(node, "hf://org/kept"), with_files=False)
         (node.downloads / "kept" / "model.bin").write_bytes(WEIGHTS[::-1])
         (node.downloads / "kept" / "config.json").unlink()
         left = {"onnx/config.json": b"{}", "é #.txt": b"odd"}
         await eventually(lambda: by_name(node, served) == left, "only the intact files have links")
+        await eventually(lambda: len(pins_of(node, group)) == len(left), "the space of the others is free")
 
 
 @pytest.mark.slow
@@ -259,17 +321,18 @@ async def test_caller_without_admin_gets_nothing_else_under_a_name(tmp_path: Pat
 @pytest.mark.slow
 async def test_each_node_of_a_shared_folder_follows_a_sync(tmp_path: Path) -> None:
     async with (
-        running(tmp_path, 2, downloads=tmp_path / "shared") as made,
+        running(tmp_path, 3, downloads=tmp_path / "shared") as made,
         trusted_hub(made.nodes[0], "org/m") as served,
     ):
-        writer, other = made.nodes
+        writer, other, _ = made.nodes
         group = await add(writer, "hf://org/m", defaults={"node": writer.name})
         await eventually(lambda: by_name(other, served) == MODEL, "the other node has links, too")
         newer = MODEL | {"model.bin": WEIGHTS[::-1]}
         served.commit(newer)
-        with served.holding(0):
-            await writer.call("POST", f"/groups/{group}/sync", {"replace": True}, as_owner(writer))
-            await eventually(lambda: not by_name(other, served), "its links go before the file is replaced")
+        await other.stop()
+        await completed(writer, f"/groups/{group}/sync", {"replace": True})
+        assert by_name(other, served) == MODEL
+        await other.start("--no-mdns", "--hf-cache", str(cache_of(other)))
         await eventually(lambda: by_name(other, served) == newer, "it links the new commit")
 
 
@@ -302,3 +365,16 @@ async def test_cache_is_turned_on_and_off_later_and_its_fault_is_shown(tmp_path:
         await restart("off")
         await eventually(lambda: not os.listdir(cache_of(node)), "the links are removed")
         assert files_in(node.downloads / "model") == MODEL
+        assert not pins_of(node, "*")
+
+
+@pytest.mark.slow
+async def test_damaged_ledger_neither_stops_downloads_nor_keeps_space(tmp_path: Path) -> None:
+    async with running(tmp_path, 1) as made, trusted_hub(node := made.nodes[0], "org/model") as served:
+        await add(node, "hf://org/model")
+        await node.stop()
+        (node.data / "hf-cache.sqlite").write_bytes(b"junk" * 2000)
+        await node.start("--no-mdns", "--hf-cache", "off")
+        await node.ready()
+        await add(node, f"hf://{served.repository}/onnx")
+        await eventually(lambda: not pins_of(node, "*"), "the hard links are removed")

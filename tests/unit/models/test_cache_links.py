@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import Task
 from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import fingerprint_of
+from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.folders import files_in
 from tests.support.models.group_cluster import GROUP, listed
 
@@ -24,16 +26,19 @@ class Cache:
         self.repository = folder / "hub" / "models--org--name"
         self.blob = self.repository / "blobs" / "oid"
 
-    def add(self, task_id: str, commit: str, listed_at: int = 1, fingerprint: str = "") -> Path:
+    def add(self, task_id: str, commit: str, listed_at: int = 1, fingerprint: str = "", is_part: bool = False) -> Path:
+        """Return the pin."""
         file = self.downloads / task_id / "w"
         file.parent.mkdir(parents=True)
         file.write_text("weights")
+        pin = file.with_name("pin")
         group = Task(id=task_id, spec=replace(GROUP, group=listed(listed_at)), seq=1, created_at=1, updated_at=1)
-        snapshot = Snapshot(group=group, repository=str(self.repository), commit=commit, ref="main")
-        link = Link(task_id, 1, 0, str(self.repository), str(snapshot.folder / "w"), str(self.blob), str(file))
-        self.links.add(snapshot, [(link, fingerprint or fingerprint_of(file.stat()))])
+        snapshot = Snapshot(group=group, repository=str(self.repository), commit=commit, ref="main", is_part=is_part)
+        link = Link(task_id, 1, 0, str(self.repository), str(snapshot.folder / "w"), str(self.blob), str(pin))
+        row = ManifestFile(name="w", size=7, modified=0, path=f"{task_id}/w")
+        self.links.add(snapshot, [(link, replace(row, fingerprint=fingerprint or fingerprint_of(file.stat())))])
         self.links.write_refs(str(self.repository))
-        return file
+        return pin
 
     def remove(self, task_id: str) -> None:
         self.links.remove(task_id, range(1, 2), lambda _link: False)
@@ -46,7 +51,8 @@ class Cache:
 
 @pytest.fixture
 def cache(tmp_path: Path) -> Iterator[Cache]:
-    with closing(CacheLinks(tmp_path / "ledger")) as links:
+    storage = LocalDownloadStorage(tmp_path / "downloads", "e" * 16, tmp_path)
+    with closing(storage), closing(CacheLinks(tmp_path / "ledger", storage.files.pins)) as links:
         yield Cache(tmp_path, links)
 
 
@@ -88,12 +94,20 @@ def test_blob_that_hf_has_downloaded_again_keeps_its_pointer(cache: Cache) -> No
     assert files_in(cache.repository) == {"blobs/oid": b"again", "snapshots/old/w": b"again", "refs/main": b"old"}
 
 
-@pytest.mark.parametrize(("path", "is_removed"), [("a/w", True), ("A/W", True), ("a", True), ("a/w2", False)])
-def test_links_are_gone_before_another_file_takes_their_path(cache: Cache, path: str, is_removed: bool) -> None:
-    cache.add("a", "old")
-    cache.links.close()
-    with cache.links.vacating(cache.downloads / path):
-        assert cache.blob.is_symlink() != is_removed
+def test_whole_model_takes_the_ref_from_a_later_part(cache: Cache) -> None:
+    cache.add("a", "new", listed_at=2, is_part=True)
+    cache.add("b", "old")
+    assert (cache.repository / "refs" / "main").read_text() == "old"
+
+
+@pytest.mark.parametrize(("other_file", "commit"), [("w", "new"), ("config", "old")])
+def test_part_takes_the_ref_of_hf_only_if_it_has_the_same_files(cache: Cache, other_file: str, commit: str) -> None:
+    for path in ("refs/main", f"snapshots/old/{other_file}"):
+        (cache.repository / path).parent.mkdir(parents=True)
+        (cache.repository / path).write_text("old")
+        os.utime(cache.repository / path, ns=(0, 0))
+    cache.add("a", "new", is_part=True)
+    assert (cache.repository / "refs" / "main").read_text() == commit
 
 
 def test_file_that_has_changed_since_its_check_gets_no_link(cache: Cache) -> None:

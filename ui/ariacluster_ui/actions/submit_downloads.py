@@ -26,6 +26,7 @@ from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, preview_row, result_text
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
+from ariacluster_ui.presenters.tasks import cache_problem
 from ariacluster_ui.uploads import Uploads, to_base64
 
 MAX_UNDO = 1000
@@ -160,6 +161,8 @@ class AddDialog:
         )
         if result.suggests_hf_cache:
             self._layout.toast(t("hf_cache.hint"), seconds=HINT_S)
+        if problem := cache_problem(result.task):
+            self._layout.toast(translate(problem), seconds=HINT_S)
 
     def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
         rows = rejected_rows(rejected)

@@ -157,6 +157,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
         "skipped": skipped_rows(task.group.skipped) if task.group else [],
         "source": task.group and {name: getattr(task.group, name) for name in ("revision", "include", "exclude")},
+        "cache_problem": cache_problem(task),
         "sync": _sync_row(task.group.sync) if task.group and task.group.sync else None,
         "files": [[file.path, file.length] for file in task.files],
         "file_count": task.result.file_count if task.result else 0,
@@ -322,6 +323,11 @@ def _sync_row(sync: SyncScheduleResource) -> dict[str, Any]:
         "next": round(sync.next_check_at.timestamp()) if sync.next_check_at else None,
         "problem": message_or_text(sync.problem_code, sync.problem_values, sync.problem),
     }
+
+
+def cache_problem(task: TaskResource) -> str:
+    group = task.group
+    return message_or_text(group.cache_problem_code, group.cache_problem_values, group.cache_problem) if group else ""
 
 
 def _reason(task: TaskResource) -> str:

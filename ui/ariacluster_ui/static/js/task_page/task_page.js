@@ -178,6 +178,7 @@ export default {
       if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
       for (const name of ["include", "exclude"].filter((one) => task.source?.[one].length))
         facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
+      if (task.cache_problem) facts.push({ name: t("hf_cache.title"), text: translate(task.cache_problem) });
       if (task.sync) facts.push(...syncFacts(task));
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.unsynced)

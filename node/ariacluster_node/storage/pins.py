@@ -1,0 +1,112 @@
+"""Pins: hidden hard links to the files of groups, for symbolic links from outside to lead to. Blocking; raises `OSError`.
+
+A pin keeps its content when another file takes the path, and a program that deletes it leaves the file alone.
+It also keeps the space of a deleted file, so its maker must remove it then.
+"""
+
+import errno
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder
+from ariacluster_node.storage.interface import BLOCK_BYTES, ManifestFile
+from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, without_writers
+
+PINS = "pins"
+"""Below a staging folder: `TASK/NUMBER-DIGEST` for each file. With the digest, a name never gets other content."""
+
+
+class NoHardLinks(Unavailable):
+    """The disk has no hard links, or this user may make none to a file."""
+
+
+class Pins:
+    """This node's pins in a download folder."""
+
+    def __init__(self, folder: DownloadFolder, manifests: Manifests) -> None:
+        self._folder = folder
+        self._manifests = manifests
+
+    def prepare(self, task_id: str, dir: str) -> Path:
+        """Create the folder for the task's pins on the disk of `dir`. Raises `Unavailable`."""
+        staging = self._folder.staging_for(dir)
+        with tempfile.TemporaryDirectory(dir=staging) as trial:
+            file, link = Path(trial, "file"), Path(trial, "link")
+            file.touch()
+            _link(file, link, self._folder.root / dir)
+            if not link.samefile(file):  # On some network shares, a pin could not be told from a stale one.
+                raise NoHardLinks("hf_cache.no_hard_links", folder=self._folder.root / dir)
+        folder = staging / PINS / task_id
+        folder.mkdir(parents=True, exist_ok=True)
+        return folder
+
+    def add(self, pin: Path, file: ManifestFile) -> bool:
+        """Pin a file if it still has the fingerprint with which it was found intact. Return whether it has the pin."""
+        path = self._folder.root / file.path
+        with suppress(FileNotFoundError):
+            if pin.exists():
+                return pin.samefile(path)
+            with self._renewing(file.path) as before:
+                if fingerprint_of(before) != file.fingerprint:
+                    return False
+                _link(path, pin, path.parent)
+                if os.path.samestat(before, pin.lstat()):
+                    return True
+                pin.unlink()  # Another node of this folder has just replaced the file.
+        return False
+
+    def remove(self, pin: Path) -> None:
+        number = pin.name.partition("-")[0]
+        files = self._manifests.files_of(pin.parent.name, int(number), with_removed=True) if number.isdecimal() else {}
+        for file in files.values():
+            with suppress(FileNotFoundError, NotADirectoryError), self._renewing(file.path):
+                pin.unlink()
+        pin.unlink(missing_ok=True)
+
+    def tasks(self) -> set[str]:
+        """Return the tasks that have a folder for pins."""
+        names = (path.name for staging in self._folder.stagings() for path in staging.glob(f"{PINS}/*"))
+        return set(filter(TASK_ID.fullmatch, names))
+
+    def discard(self, task_id: str) -> None:
+        """Remove all pins of a task."""
+        for staging in self._folder.stagings():
+            if (folder := staging / PINS / task_id).is_dir():
+                for pin in folder.iterdir():
+                    self.remove(pin)
+                folder.rmdir()
+
+    @contextmanager
+    def _renewing(self, path: str) -> Iterator[os.stat_result]:
+        """Yield the status of a file, and renew its fingerprint after the block has made or removed a hard link to it.
+
+        The renewal would hide an edit that keeps size and time. So if a program could write meanwhile, the next check reads it.
+        """
+        with self._manifests.current(), without_writers(self._folder.root, path) as is_protected:
+            before = os.lstat(self._folder.root / path)
+            yield before
+            after = os.lstat(self._folder.root / path)
+            is_same = os.path.samestat(before, after) and is_unchanged(after, before.st_size, before.st_mtime_ns)
+            for head, number, file, _ in self._manifests.owners_of(path) if is_protected and is_same else ():
+                if file.fingerprint != fingerprint_of(before) or file.fingerprint == fingerprint_of(after):
+                    continue
+                self._manifests.note(head.id, number, file, fingerprint=fingerprint_of(after))
+                if file.size > BLOCK_BYTES and head.has_parts:
+                    with suppress(OSError):  # This only saves other nodes of this folder from reading the file.
+                        self._manifests.save_part(head, {number: replace(file, fingerprint=fingerprint_of(after))})
+
+
+def _link(file: Path, link: Path, shown_folder: Path) -> None:
+    try:
+        os.link(file, link, follow_symlinks=False)
+    except OSError as error:
+        if error.errno in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EXDEV):
+            raise NoHardLinks("hf_cache.no_hard_links", folder=shown_folder) from None
+        raise
