@@ -1,5 +1,6 @@
 """What the cluster has of a repository: the commits that its groups describe, and the groups that list a file."""
 
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -15,6 +16,9 @@ from ariacluster_node.tasks.listings import Listings
 
 KEPT_PAGES = 16
 """A full page takes 6 MB of memory, and that of a usual model 20 kB."""
+
+WEIGHTS_SHARE = 0.1
+"""A file with more than this share of the size of a repository's largest download counts as weights, perhaps quantized."""
 
 
 class Commit(NamedTuple):
@@ -87,15 +91,19 @@ class KnownModels:
     async def commits_of(self, name: HubFolder) -> list[Commit]:
         """Return the commits that the groups have for a revision, the most useful first.
 
-        That is the latest one, unless it lacks a file that another one has. A program may have read only its README.
+        That is the latest one whose weights were downloaded, or that lacks no file which another one has. Of a later one, a
+        program may have read only the README.
         """
         commits = []
         finished: set[str] = set()
+        largest_downloads: Counter[str] = Counter()
         for group, link in self.groups_of(name):
             spec = _spec_of(group)
             if group.result:
                 for digest in spec.listing.pages:
-                    finished.update(await self._page(digest))
+                    finished.update(page := await self._page(digest))
+                    sizes = (entry.size or 0 for _, entry in page.values())
+                    largest_downloads[spec.revision] = max(largest_downloads[spec.revision], *sizes, 0)
             if name.revision in (link.revision, spec.revision, *spec.refs):
                 entries = await self._entries(spec.tree) if spec.tree else await self._selected_entries(spec)
                 if files := await by_path(entries, link.hub):
@@ -105,7 +113,14 @@ class KnownModels:
             return {path for path, entry in commit.files.items() if (oid_of(entry) or entry.url) in finished}
 
         used_paths = set[str]().union(*map(paths_at_hand, commits))
-        return sorted(commits, key=lambda commit: len((used_paths & commit.files.keys()) - paths_at_hand(commit)))
+
+        def lacking_bytes(commit: Commit) -> int:
+            if largest_downloads[commit.repository.revision] > WEIGHTS_SHARE * max(largest_downloads.values(), default=0):
+                return 0
+            lacking = (used_paths & commit.files.keys()) - paths_at_hand(commit)
+            return sum(commit.files[path].size or 0 for path in lacking)
+
+        return sorted(commits, key=lacking_bytes)
 
     async def _selected_entries(self, spec: GroupSpec) -> list[Entry]:
         """Return the entries of the first page that are files of the group's commit."""

@@ -6,7 +6,7 @@ back. They go out once the file's checksum has passed, and one by one while noth
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -33,6 +33,9 @@ OBSTACLE_WAIT_S = 60.0
 
 HELD_BYTES, KEEP_ALIVE_S = 4096, 3.0
 """These keep a client waiting for three hours."""
+
+QUEUED_BLOCKS = 8
+"""Blocks that are read ahead of the client. Most have 256 kB."""
 
 MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
 """The time between two searches for a file grows from the first value to the second."""
@@ -120,7 +123,7 @@ class _Reading:
         self._mirror = mirror
         self._request = request
         self._offset = request.span.start
-        self._blocks: asyncio.Queue[bytes | Exception] = asyncio.Queue(maxsize=2)
+        self._blocks: asyncio.Queue[bytes | Exception] = asyncio.Queue(maxsize=QUEUED_BLOCKS)
         self._is_intact = False
         """A node has shown that it has the whole file."""
         self._awaited_id = ""
@@ -131,13 +134,15 @@ class _Reading:
 
     async def next_block(self, timeout_s: float) -> bytes | None:
         """Return the next bytes, which are empty at the end; None if there are none yet."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
+        try:
+            # Most blocks of a stored file are waiting already, and a timer for each would slow it down.
+            async with asyncio.timeout(timeout_s) if self._blocks.empty() else nullcontext():
                 block = await self._blocks.get()
-            if isinstance(block, Exception):
-                raise block
-            return block
-        return None
+        except TimeoutError:
+            return None
+        if isinstance(block, Exception):
+            raise block
+        return block
 
     async def run(self) -> None:
         """Pass the bytes and any error to `next_block`."""

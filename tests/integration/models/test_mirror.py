@@ -350,18 +350,28 @@ async def test_add_ignores_an_endpoint_that_leads_to_the_cluster(cluster: Cluste
     assert_sent_once(served, model)
 
 
-async def test_newer_commit_with_only_a_readme_does_not_hide_the_whole_one(cluster: Cluster) -> None:
-    node, model = cluster.nodes[0], {"README.md": new_bytes(100), WEIGHTS: new_bytes(20_000)}
-    async with upstream(cluster, model) as served:
-        whole = served.sha()
-        for path in model:
-            await fetch(node, served, path)
-        served.commit({path: new_bytes(100) for path in model})
-        await fetch(node, served, "README.md")
+@pytest.mark.parametrize(
+    ("read_before", "read_after", "is_later_chosen"),
+    [
+        (["README.md", WEIGHTS], ["README.md"], False),
+        ([WEIGHTS], ["README.md"], False),
+        ([WEIGHTS, "model.onnx"], [WEIGHTS], True),
+    ],
+)
+async def test_without_the_internet_the_last_commit_with_weights_counts(
+    cluster: Cluster, read_before: list[str], read_after: list[str], is_later_chosen: bool
+) -> None:
+    node, sizes = cluster.nodes[0], {"README.md": 100, WEIGHTS: 20_000, "model.onnx": 40_000}
+    async with upstream(cluster, {}) as served:
+        commits = []
+        for paths in (read_before, read_after):
+            commits.append(served.commit({path: new_bytes(size) for path, size in sizes.items()}))
+            for path in paths:
+                await fetch(node, served, path)
         await settled(cluster)
         served.is_offline = True
         info = await request(node, f"api/models/{served.repository}")
-    assert json.loads(info.body)["sha"] == whole
+    assert json.loads(info.body)["sha"] == commits[is_later_chosen]
 
 
 async def test_moved_download_keeps_its_files(cluster: Cluster) -> None:
