@@ -156,7 +156,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     async def send() -> web.StreamResponse:
         archive = await request.app[FILES].archive(task, indexes)
         headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
-        return await stream_blocks(request, web.StreamResponse(headers=headers), archive.blocks)
+        return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
 
     async def forward(node: str, is_last: bool) -> web.StreamResponse:
         path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
@@ -272,7 +272,7 @@ async def _forward(
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await peer_response.read_error()
             headers = forwarded_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
-            return await stream_blocks(
+            return await _stream(
                 request, web.StreamResponse(status=peer_response.status, headers=headers), peer_response.blocks()
             )
 
@@ -290,7 +290,7 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
         return response
     span = wanted or range(content.length)
     async with aclosing(content.read(span.start, span.stop)) as blocks:
-        return await stream_blocks(request, response, blocks)
+        return await _stream(request, response, blocks)
 
 
 def requested_range(request: web.Request, length: int, validators: Collection[str]) -> range | None:
@@ -319,7 +319,7 @@ def file_response(wanted: range | None, length: int, headers: dict[str, str]) ->
     return web.StreamResponse(status=206, headers=headers | extent)
 
 
-async def stream_blocks(
+async def _stream(
     request: web.Request, response: web.StreamResponse, blocks: AsyncIterator[bytes]
 ) -> web.StreamResponse:
     """Send the blocks as fast as the client reads them. If they end early, break the connection, so that the client notices."""

@@ -4,13 +4,13 @@ Only the requests that clients need for downloading work. Source: https://huggin
 """
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import aclosing
+from collections.abc import Iterator
 from hashlib import sha256
 from itertools import accumulate
 from typing import Any
 from urllib.parse import parse_qs
 
+import structlog
 from aiohttp import web
 
 from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotFound, Unauthorized
@@ -20,7 +20,7 @@ from ariacluster.messages import to_text
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import file_headers
 from ariacluster_node.api import client_limits
-from ariacluster_node.api.files import file_response, requested_range, stream_blocks
+from ariacluster_node.api.files import file_response, requested_range
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.api.responses import json_response
 from ariacluster_node.api.route_declarations import needs
@@ -30,6 +30,8 @@ from ariacluster_node.models.known_models import Commit, oid_of
 from ariacluster_node.models.mirror import Mirror, Request, WrongContent
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.concurrency import in_turns
+
+log = structlog.get_logger()
 
 MAX_REMEMBERED, REMEMBER_MS = 1_000, 60_000
 """Limits of `_Visits`. A client's next request for the same file follows within seconds."""
@@ -230,18 +232,26 @@ async def resolve(request: web.Request) -> web.StreamResponse:
         is_download=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),
         may_download=not _is_from_browser(request),
     )
+    return await _send(request, response, reading)
 
-    async def remembering(blocks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
-        try:
-            async for block in blocks:
-                yield block
-        except AriaClusterError as error:
-            visits.remember(request, commit, is_spoiled=isinstance(error, WrongContent))
+
+async def _send(request: web.Request, response: web.StreamResponse, reading: Request) -> web.StreamResponse:
+    """Send the file. After an error in its middle, break the connection, so that the client notices."""
+
+    async def write(data: bytes) -> None:
+        await response.prepare(request)
+        await response.write(data)
+
+    try:
+        with client_limits.forwarding(request):
+            await request.app[MIRROR].send(reading, write)
+    except AriaClusterError as error:
+        if not response.prepared:
             raise
-
-    with client_limits.forwarding(request):
-        async with mirror.open(reading) as blocks, aclosing(remembering(blocks)) as body:
-            return await stream_blocks(request, response, body)
+        log.info("file not sent completely", path=request.path, reason=error.detail)
+        request.app[_VISITS].remember(request, reading.commit, is_spoiled=isinstance(error, WrongContent))
+        client_limits.abort_connection(request)
+    return response
 
 
 def _file_headers(commit: Commit, file: Entry) -> dict[str, str]:

@@ -115,7 +115,9 @@ class KnownModels:
         used_paths = set[str]().union(*map(paths_at_hand, commits))
 
         def lacking_bytes(commit: Commit) -> int:
-            if largest_downloads[commit.repository.revision] > WEIGHTS_SHARE * max(largest_downloads.values(), default=0):
+            if largest_downloads[commit.repository.revision] > WEIGHTS_SHARE * max(
+                largest_downloads.values(), default=0
+            ):
                 return 0
             lacking = (used_paths & commit.files.keys()) - paths_at_hand(commit)
             return sum(commit.files[path].size or 0 for path in lacking)

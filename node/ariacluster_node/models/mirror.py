@@ -5,8 +5,8 @@ back. They go out once the file's checksum has passed, and one by one while noth
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -25,7 +25,7 @@ from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
-FIRST_WAIT_S = 7.0
+FIRST_WAIT_S = 6.0
 """The longest wait before the headers, so that the client still hears why a download doesn't start."""
 
 OBSTACLE_WAIT_S = 60.0
@@ -34,14 +34,14 @@ OBSTACLE_WAIT_S = 60.0
 HELD_BYTES, KEEP_ALIVE_S = 4096, 3.0
 """These keep a client waiting for three hours."""
 
-QUEUED_BLOCKS = 8
-"""Blocks that are read ahead of the client. Most have 256 kB."""
-
 MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
 """The time between two searches for a file grows from the first value to the second."""
 
 PROBE_TIMEOUT_S = 3.0
 """The time until the next node is asked. One that has lost its power doesn't refuse a request."""
+
+Write = Callable[[bytes], Awaitable[None]]
+"""Sends bytes in the order of its calls, and the headers before the first. The bytes may be empty."""
 
 _NO_ROW = FileRow(ManifestFile(name="", size=0, modified=0))
 
@@ -76,54 +76,68 @@ class Mirror:
     clock: Clock
     refresh_reports: Callable[[], Awaitable[None]]
 
-    @asynccontextmanager
-    async def open(self, request: Request) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Give the block the bytes once the first have arrived, or after `FIRST_WAIT_S` if they are on their way.
+    async def send(self, request: Request, write: Write) -> None:
+        """Pass the bytes to `write`. Its first call comes with the first ones, or after `FIRST_WAIT_S` if they are coming.
 
-        Entering and iterating raise `NotEnoughSpace` and `Unavailable`.
+        Raises `NotEnoughSpace`, `Forbidden` and `Unavailable`, the last also after some bytes.
         """
         await self.downloads.record_ref(request.commit, request.ref)
-        reading = _Reading(self, request)
-        work = asyncio.create_task(reading.run())
-        try:
-            first = await reading.next_block(FIRST_WAIT_S)
-            if first is None and reading.obstacle:
+        output = _Output(write)
+        reading = _Reading(self, request, output)
+
+        async def keep_client_waiting() -> None:
+            await asyncio.sleep(FIRST_WAIT_S)
+            if reading.obstacle and not output.has_begun:
                 raise Unavailable(reading.obstacle)
-            async with aclosing(_holding_back(reading, first)) as blocks:
-                yield blocks
-        finally:
-            work.cancel()
-            await asyncio.wait([work])
+            while True:
+                await output.keep_alive()
+                await asyncio.sleep(KEEP_ALIVE_S)
+
+        await race(reading.run(), keep_client_waiting())
+        await output.finish()
 
 
-async def _holding_back(reading: "_Reading", block: bytes | None) -> AsyncGenerator[bytes, None]:
-    held = b""
-    while block != b"":
-        if block is None and len(held) > 1:
-            yield held[:1]
-            held = held[1:]
-        elif block is not None and len(block) >= HELD_BYTES:
-            # A large block is held as a whole, because cutting it would copy it.
-            yield held
-            held = block
-        elif block is not None:
-            pending = held + block
-            held = pending[-HELD_BYTES:]
-            yield pending[:-HELD_BYTES]
-        block = await reading.next_block(KEEP_ALIVE_S)
-    yield held
+class _Output:
+    """Writes the bytes of one response, but holds back the last ones."""
+
+    def __init__(self, write: Write) -> None:
+        self.has_begun = False
+        self._write = write
+        self._held = b""
+        self._is_idle = True
+        """No block has come since the last `keep_alive`."""
+
+    async def add(self, block: bytes) -> None:
+        self.has_begun, self._is_idle = True, False
+        if len(block) >= HELD_BYTES:  # It is held as a whole, because cutting it would copy it.
+            due, self._held = self._held, block
+        else:
+            pending = self._held + block
+            due, self._held = pending[:-HELD_BYTES], pending[-HELD_BYTES:]
+        await self._write(due)
+
+    async def keep_alive(self) -> None:
+        """Write one byte if none has come for a while, but never the last one."""
+        was_idle, self._is_idle = self._is_idle, True
+        if was_idle:
+            count = 1 if len(self._held) > 1 else 0
+            due, self._held = self._held[:count], self._held[count:]
+            await self._write(due)
+
+    async def finish(self) -> None:
+        await self._write(self._held)
 
 
 class _Reading:
     """One request. It goes on from any node that has the file or is downloading it, wherever the last one has stopped."""
 
-    def __init__(self, mirror: Mirror, request: Request) -> None:
+    def __init__(self, mirror: Mirror, request: Request, output: _Output) -> None:
         self.obstacle = ""
         """Why the file is not being downloaded, as a message; empty if it is."""
         self._mirror = mirror
         self._request = request
         self._offset = request.span.start
-        self._blocks: asyncio.Queue[bytes | Exception] = asyncio.Queue(maxsize=QUEUED_BLOCKS)
+        self._output = output
         self._is_intact = False
         """A node has shown that it has the whole file."""
         self._awaited_id = ""
@@ -132,27 +146,11 @@ class _Reading:
         if request.file.checksum and len(request.span) == request.file.size:
             self._hash, self._digest = start_hash(request.file.checksum, len(request.span))
 
-    async def next_block(self, timeout_s: float) -> bytes | None:
-        """Return the next bytes, which are empty at the end; None if there are none yet."""
-        try:
-            # Most blocks of a stored file are waiting already, and a timer for each would slow it down.
-            async with asyncio.timeout(timeout_s) if self._blocks.empty() else nullcontext():
-                block = await self._blocks.get()
-        except TimeoutError:
-            return None
-        if isinstance(block, Exception):
-            raise block
-        return block
-
     async def run(self) -> None:
-        """Pass the bytes and any error to `next_block`."""
-        try:
-            await self._read_all()
-            if self._hash and self._hash.hexdigest() != self._digest:
-                raise WrongContent("mirror.wrong_content")
-            await self._blocks.put(b"")
-        except Exception as error:
-            await self._blocks.put(error)
+        """Return once all bytes are in the output, and are known to be right."""
+        await self._read_all()
+        if self._hash and self._hash.hexdigest() != self._digest:
+            raise WrongContent("mirror.wrong_content")
 
     @property
     def _is_done(self) -> bool:
@@ -208,13 +206,13 @@ class _Reading:
         source = self._mirror.task_files.read(place.group, place.number, node, self._offset, self._request.span.stop)
         async with aclosing(source) as blocks:
             async for block in blocks:
-                await self._blocks.put(block)
                 self._offset += len(block)
                 self.obstacle = ""
                 if place.group.is_mirrored and not self._is_intact:
                     self._awaited_id = place.group.id
                 if self._hash:
                     self._hash.update(block)
+                await self._output.add(block)
 
     async def _until_unreachable(self, node: str) -> None:
         while self._mirror.node_status.is_reachable(node):  # noqa: ASYNC110
