@@ -229,7 +229,7 @@ async def resolve(request: web.Request) -> web.StreamResponse:
         file=file,
         span=wanted or range(size),
         ref=catalog.ref_of(commit),
-        is_download=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),
+        is_saved=bool(_DOWNLOAD_RANGE.fullmatch(request.headers.get("Range", ""))),
         may_download=not _is_from_browser(request),
     )
     return await _send(request, response, reading)

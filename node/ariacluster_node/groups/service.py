@@ -174,6 +174,7 @@ class Groups:
             if mixes_commits or not plan.is_worth_a_scheduled_run:
                 return [record]
             await self._check_space(plan, force=False)
+            await self._store_tree(plan)
             plan.group = replace(plan.group, listing=await draft.store(self.listings))
         stored = replace(group.spec, group=plan.group)
         task_validation.validate_size(stored)

@@ -58,7 +58,7 @@ class Request(NamedTuple):
     span: range
     ref: str
     """The branch or tag that has led to the commit; empty if unknown."""
-    is_download: bool
+    is_saved: bool
     """The client saves the file, so its end must wait for the checksum. Other clients only look at a part."""
     may_download: bool
     """If false, the client gets the file only if the cluster has it or is getting it anyway."""
@@ -154,7 +154,7 @@ class _Reading:
 
     @property
     def _is_done(self) -> bool:
-        is_checked = self._is_intact or self._hash is not None or not self._request.is_download
+        is_checked = self._is_intact or self._hash is not None or not self._request.is_saved
         return self._offset == self._request.span.stop and is_checked
 
     async def _read_all(self) -> None:

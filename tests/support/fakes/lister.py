@@ -32,7 +32,10 @@ class FakeLister:
         table = EntryTable()
         for entry in entries:
             table.add(entry)
-        return Listing(source=source, name=name, entries=table, file_count=table.next_number, revision=revision)
+        tree = [entry for _, entry in table] if source == "huggingface" else []
+        return Listing(
+            source=source, name=name, entries=table, file_count=table.next_number, revision=revision, tree=tree
+        )
 
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
         raise ListingFailed("There is no such page.")

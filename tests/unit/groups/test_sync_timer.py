@@ -172,6 +172,18 @@ async def test_model_keeps_its_commit_until_it_may_be_replaced(home: Home) -> No
     assert home.node.task_actions.show("d").attention is None
 
 
+async def test_scheduled_sync_stores_the_files_of_the_new_commit_for_the_mirror(home: Home) -> None:
+    home.serve_model("first", "config")
+    await home.add("hf://o/d", hub=HUB)
+    await home.download()
+    home.serve_model("second", "config", "weights")
+    await home.wait(DAY)
+    group = home.group.spec.group
+    assert group
+    tree = await home.node.listings.read_page(group.tree)
+    assert (group.revision, [entry.path for entry in tree]) == ("second", ["config", "weights"])
+
+
 async def test_model_gets_no_new_files_beside_those_that_its_commit_has_deleted(home: Home) -> None:
     home.serve("first", config=1, weights=2)
     await home.add()
