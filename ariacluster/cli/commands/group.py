@@ -29,6 +29,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster add --recursive https://example.org/photos/  # add a folder as a group",
         "ariacluster group sync photos                            # download what is new in it",
         "ariacluster task edit photos --copies 2                  # the commands for tasks take a group, too",
+        "ariacluster task edit photos --every 1d --replace        # keep it up to date",
     ]
     groups = group("group", "List and update folders, models and named lists of links.", examples)
     app.add_typer(groups)

@@ -125,7 +125,6 @@ def add_to(tasks: typer.Typer) -> None:
         "ariacluster task edit 1f2e3d4c --priority urgent --max-attempts 20",
         "ariacluster task edit 1f2e3d4c --option max-download-limit=1M --tag place=attic",
         "ariacluster task edit 1f2e3d4c --tag place= --node any --not-before now",
-        "ariacluster task edit photos --every 1d --replace",
     ]
     command(tasks, "edit", examples=edit_examples)(edit)
     move_examples = ["ariacluster task move 1f2e3d4c --to nas", "ariacluster task move 1f2e3d4c --from pi --to nas"]
