@@ -178,7 +178,7 @@ class LazyCommand(TyperCommand):
         app = typer.Typer(rich_markup_mode=None)
         importlib.import_module(f"ariacluster.cli.commands.{self._module}").add_to(app)
         commands: dict[Any, Any] = dict(typer.main.get_group(app).commands)
-        return commands.get(self.name) or commands[self._module].commands[self.name]
+        return commands.get(self.name) or commands["task"].commands[self.name]
 
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         """Parse the arguments with the real command, which the returned context then runs."""

@@ -60,10 +60,10 @@ SHORTCUTS = {
 }
 """Commands of `task` that also work without this word."""
 
-PROGRAMS = ("up", "doctor")
+MODULES = {"up": "up_doctor", "doctor": "up_doctor", "task": "ls_show_watch", "group": "sync"}
 """These share the module `up_doctor`. Every other command has a module of its name in `cli/commands`."""
 
-HIDDEN = {"create": "add", "tasks": "task", "workers": "node"}
+HIDDEN = {"create": "add", "tasks": "ls_show_watch", "workers": "node"}
 """Aliases and their modules."""
 
 
@@ -99,10 +99,10 @@ def build() -> TyperGroup:
     app.callback(invoke_without_command=True, epilog=epilog)(common)
     root = typer.main.get_group(app)
     for name, summary in COMMANDS.items():
-        root.add_command(LazyCommand(name, module="up_doctor" if name in PROGRAMS else name, help=summary))
+        root.add_command(LazyCommand(name, module=MODULES.get(name, name), help=summary))
         if name == "add":
             for shortcut, text in SHORTCUTS.items():
-                root.add_command(LazyCommand(shortcut, module="task", help=f"{text} (short for `task {shortcut}`)."))
+                root.add_command(LazyCommand(shortcut, module="ls_show_watch", help=f"{text} (short for `task {shortcut}`)."))
     version_help, version_example = "Show the version of this program.", example_text(["ariacluster version"])
     root.add_command(CommandWithSections("version", callback=print_version, help=version_help, epilog=version_example))
     for name, module in HIDDEN.items():

@@ -17,7 +17,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.add_groups import GroupAdder
+from ariacluster.cli.commands.add_folders import GroupAdder
 from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode

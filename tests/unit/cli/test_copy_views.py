@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.cli.commands.task_verify import Verification, report_lines
+from ariacluster.cli.commands.verify import Verification, report_lines
 from ariacluster.cli.task_view import locations, task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.resources import FileResource, LocationResource, NamedId, TaskResource, TransferResource

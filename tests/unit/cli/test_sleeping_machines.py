@@ -116,7 +116,7 @@ async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:
     task = await node.submit(TaskCreate(url=URL, deliver_to="here"))
     assert (task.deliver_to, task.deliver_to_name) == (node.me.id, "alpha")
     [other] = await site.put("pending")
-    assert (await node.task_actions.edit(other, TaskPatch(deliver_to="here"))).deliver_to == node.me.id
+    assert (await node.actions.edit(other, TaskPatch(deliver_to="here"))).deliver_to == node.me.id
 
 
 async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

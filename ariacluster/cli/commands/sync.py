@@ -7,7 +7,7 @@ import typer
 from msgspec.structs import replace
 
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands import task as task_commands
+from ariacluster.cli.commands import ls_show_watch as task_commands
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.group_view import change_lines, file_lines, listing_spinner, note_odd_entries

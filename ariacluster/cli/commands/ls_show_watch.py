@@ -1,4 +1,4 @@
-"""`task`: list, show and follow tasks. The commands that change tasks are in `task_actions`."""
+"""`task`: list, show and follow tasks. The commands that change tasks are in `actions`."""
 
 import sys
 from contextlib import suppress
@@ -9,7 +9,7 @@ import typer
 from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands import task_actions, task_files, task_verify
+from ariacluster.cli.commands import actions, get_share, verify
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.group_view import file_lines
 from ariacluster.cli.output import Output
@@ -46,9 +46,9 @@ def add_to(app: typer.Typer) -> None:
     command(tasks, "ls", examples=ls_examples)(ls)
     command(tasks, "show", examples=["ariacluster task show 1f2e3d4c", "ariacluster task show 1f2e3d4c -o json"])(show)
     command(tasks, "watch", examples=["ariacluster task watch", "ariacluster task watch 1f2e3d4c"])(watch)
-    task_files.add_to(tasks)
-    task_verify.add_to(tasks)
-    task_actions.add_to(tasks)
+    get_share.add_to(tasks)
+    verify.add_to(tasks)
+    actions.add_to(tasks)
     command(app, "tasks", hidden=True, examples=["ariacluster tasks"])(ls)
 
 
@@ -117,7 +117,7 @@ async def _print_pages(output: Output, client: NodeClient, matching: TaskFilter,
         output.document(page.tasks)
 
 
-async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
+async def show(invocation: Invocation, task: actions.TaskArgument) -> None:
     """Show all details of a task.
 
     Its status and what it waits for, its copies and transfers, the downloaded pieces, and past errors.

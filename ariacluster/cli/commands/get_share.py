@@ -19,7 +19,7 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.task_actions import TaskArgument
+from ariacluster.cli.commands.actions import TaskArgument
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_selection import find_task, resolve_name
