@@ -87,7 +87,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         visiting(browser, url) as watched,
     ):
         first, nas, third = cluster.nodes
-        page = await watched.open("/tasks?show=delivering")
+        page = await watched.open("/downloads?show=delivering")
         row, dialog = page.locator("[data-task]"), page.get_by_role("dialog")
 
         async def choose(action: str) -> None:
@@ -135,7 +135,7 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await page.get_by_role("button", name="Download again").click()
         await expect(copies.filter(has_text=nas.name).filter(has_text="Stored")).to_have_count(1, timeout=60_000)
 
-        page = await watched.open("/tasks")
+        page = await watched.open("/downloads")
         await expect(row).to_have_count(1)
         await row.get_by_role("checkbox").check()
         await page.get_by_role("button", name="Verify").click()

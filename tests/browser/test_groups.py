@@ -86,7 +86,7 @@ def button(within: Page | Locator, name: str) -> Locator:
 @pytest.mark.slow
 async def test_skipped_entry_is_shown_and_accepted(watched: Watched, server: Server) -> None:
     server.files.update({"gaps/a.txt": "a", "gaps/closed/": GONE})
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill(f"{server.url}gaps/")
     await expect(page.locator("dialog .ac-changes li")).to_contain_text(["closed"])
     await button(page, "Add folder").click()
@@ -102,7 +102,7 @@ async def test_skipped_entry_is_shown_and_accepted(watched: Watched, server: Ser
 
 async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server: Server, node: Node) -> None:
     server.files.update({f"album/{name}": "old" for name in ("a.txt", "cd/[1].txt", "cd/1.txt", "x.log")})
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     dialog = page.locator("dialog")
     await page.locator("[name=text]").fill(f"{server.url}album/")
     await page.get_by_label("[1].txt").uncheck()
@@ -130,7 +130,7 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     assert found == {"a.txt": b"changed", "b.txt": b"new", "1.txt": b"old"}
 
     # Any web page can open this address, so the listing waits for a click.
-    await watched.open(f"/tasks?add={server.url}album/")
+    await watched.open(f"/downloads?add={server.url}album/")
     await button(page, "List files").click()
     await expect(dialog.locator(".ac-changes > *")).to_have_text([re.compile("^3 not compared")])
 
@@ -142,7 +142,7 @@ async def test_gated_model_is_added_with_a_token(watched: Watched, node: Node) -
         await node.call(
             "PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url}, {"Authorization": f"Bearer {node.token}"}
         )
-        page = await watched.open("/tasks?add=")
+        page = await watched.open("/downloads?add=")
         await page.locator("[name=text]").fill("hf://org/llama")
         await expect(page.locator(".ac-folder [role=alert]")).to_contain_text("token")
         await page.get_by_label("Access token").fill(token := TOKEN.removeprefix("Bearer "))
@@ -160,13 +160,13 @@ async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watc
         await node.call(
             "PATCH", routes.SETTINGS, {"hf_endpoint": served.site.url}, {"Authorization": f"Bearer {node.token}"}
         )
-        page = await watched.open("/tasks?add=")
+        page = await watched.open("/downloads?add=")
         await page.locator("[name=text]").fill("hf.co/org/vision:q4_0")
         await page.get_by_label("mmproj-F16.gguf").uncheck()
         await button(page, "Add folder").click()
         await expect(page.locator(".ac-status-completed", has_text="vision")).to_contain_text("1 file")
 
-        await watched.open("/tasks?add=")
+        await watched.open("/downloads?add=")
         await page.locator("[name=text]").fill(f"{served.site.url}/org/vision/blob/main/vae.bin")
         await expect(page.get_by_label("Access token")).to_be_visible()
         await button(page, "Add folder").click()
@@ -178,7 +178,7 @@ async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watc
 async def test_dialog_explains_why_a_folder_cannot_be_added(watched: Watched, server: Server) -> None:
     server.files.update({"big/huge": "", "big/small": "a", "page/": "<h1>Welcome</h1>"})
     server.sizes["big/huge"] = HUGE_BYTES
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill(f"{server.url}big/")
     await expect(page.locator("dialog .ac-warning")).to_contain_text("The files need")
     await button(page, "Add folder").click()
@@ -197,7 +197,7 @@ async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, serv
     server.files["grown/small"] = "a"
     await node.post(routes.GROUPS, {"url": f"{server.url}grown/", "defaults": {"paused": True}})
     server.files["grown/huge"], server.sizes["grown/huge"] = "", HUGE_BYTES
-    page = await watched.open("/tasks/grown")
+    page = await watched.open("/downloads/grown")
     await button(page, "Sync").click()
     await button(page, "Add anyway").click()
     await expect(page.locator("dialog")).to_contain_text(["1 new"])
@@ -208,7 +208,7 @@ async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, serv
 @pytest.mark.slow
 async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, server: Server, node: Node) -> None:
     _, other = await node.post(routes.TASKS, {"url": f"{server.url}other", "paused": True})
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill("\n".join(f"{server.url}part-{number}" for number in range(52)))
     await page.get_by_label("Group name").fill("parts")
     await page.get_by_label("Add as paused").check()
@@ -232,7 +232,7 @@ async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, serve
 async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, server: Server, node: Node) -> None:
     server.files["pub/a.txt"] = "a"
     _, task = await node.post(routes.TASKS, {"url": f"{server.url}pub/"})
-    page = await watched.open(f"/tasks/{task['id']}")
+    page = await watched.open(f"/downloads/{task['id']}")
     await button(page, "Add as folder").click()
     await button(page, "Add folder").click()
     await expect(page.locator(".ac-group-files .ac-file", has_text="Completed")).to_contain_text("a.txt")
@@ -242,7 +242,7 @@ async def test_failed_link_to_a_folder_can_be_added_as_one(watched: Watched, ser
 async def test_group_is_completed_without_its_failed_file(watched: Watched, server: Server, node: Node) -> None:
     server.files.update({"holes/[1].txt": GONE, "holes/1.txt": "good"})
     await node.post(routes.GROUPS, {"url": f"{server.url}holes/"})
-    page = await watched.open("/tasks/holes")
+    page = await watched.open("/downloads/holes")
     files = page.locator(".ac-group-files li")
     await page.locator(".ac-filter", has_text="Failed").click()
     await expect(files).to_have_text([re.compile(r"\[1].txt.*404")])
@@ -262,7 +262,7 @@ async def test_group_is_completed_without_its_failed_file(watched: Watched, serv
 @pytest.mark.slow
 async def test_interval_is_chosen_and_turned_off(watched: Watched, server: Server) -> None:
     server.files["daily/a.txt"] = "a"
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill(f"{server.url}daily/")
     await page.get_by_label("Sync automatically").select_option(label="Every day")
     await page.get_by_label("Replace changed files").check()

@@ -39,7 +39,7 @@ async def box(element: Locator) -> FloatRect:
 
 @pytest.mark.slow
 async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: BusySite) -> None:
-    page = await watched.open("/tasks")
+    page = await watched.open("/downloads")
     row = page.locator("[data-task]").first
     await expect(row).to_contain_text("Downloading")
     assert (await box(row))["height"] == 36
@@ -68,7 +68,7 @@ async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: Bu
 @pytest.mark.slow
 async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     await watched.page.set_viewport_size({"width": 834, "height": 600})
-    page = await watched.open("/tasks")
+    page = await watched.open("/downloads")
     names = page.locator(".ac-td-text > a")
     await expect(names).to_have_count(50)
     for width in (1366, 1200, 1100, 834):
@@ -98,7 +98,7 @@ async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
 async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: BusySite) -> None:
     page = watched.page
     await page.clock.set_system_time("2001-01-01")  # ages must not depend on the clock of the browser
-    await watched.open("/tasks")
+    await watched.open("/downloads")
     await expect(page.get_by_role("columnheader")).to_contain_text(["Name", "Progress", "Speed", "Time left", "Node"])
     await expect(page.locator(".ac-leader")).to_have_text(f"Leader: {cluster.nodes[0].me.name}")
     await cluster.site.stop(cluster.nodes[1].me.name)  # the clock stands still, so its downloads stay there
@@ -121,7 +121,7 @@ async def test_first_rows_need_no_scripts(watched: Watched, cluster: BusySite) -
     name = "<b>{{ 1 + 1 }}</b>"
     await cluster.site.fail((await cluster.download(name)).id)
     await watched.page.route("**/*.js", lambda route: route.fulfill(content_type="text/javascript", body=""))
-    await watched.page.goto(f"{watched.url}/tasks?show=failed")
+    await watched.page.goto(f"{watched.url}/downloads?show=failed")
     await expect(watched.page.get_by_role("link")).to_have_count(len(cluster.ids("failed")))
     await expect(watched.page.get_by_text(name)).to_be_visible()
 
@@ -129,7 +129,7 @@ async def test_first_rows_need_no_scripts(watched: Watched, cluster: BusySite) -
 @pytest.mark.slow
 async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
     await watched.page.route("**/cells.js", lambda route: route.abort(), times=1)
-    await watched.page.goto(f"{watched.url}/tasks", wait_until="commit")
+    await watched.page.goto(f"{watched.url}/downloads", wait_until="commit")
     await expect(watched.page.locator("[data-task]")).to_have_count(50, timeout=LOAD_TIMEOUT_MS)
 
 

@@ -104,7 +104,7 @@ async def add_downloads(page: Page, origin: Origin, album: Swarm, work: Path) ->
 async def run_all_actions(watched: Watched, cluster: Cluster) -> None:
     """Watch the progress of one download, pause, resume, move and cancel it, and undo its removal."""
     page, task = watched.page, await named(cluster, "slow.iso")
-    await watched.open("/tasks?q=slow")
+    await watched.open("/downloads?q=slow")
     row = page.locator(f"[data-task='{task['id']}']")
     bar = row.locator(".ac-td-progress .ac-bar i")
     before = await bar.get_attribute("style")
@@ -144,7 +144,7 @@ async def run_all_actions(watched: Watched, cluster: Cluster) -> None:
     await expect(pill).to_have_text("Canceled")
     await becomes(cluster, task, "canceled")
 
-    await watched.open("/tasks?show=canceled")
+    await watched.open("/downloads?show=canceled")
     await expect(row).to_be_visible()
     await page.keyboard.press("j")
     await page.keyboard.press("Delete")
@@ -161,7 +161,7 @@ async def fix_failed_downloads(watched: Watched, cluster: Cluster, origin: Origi
     await becomes(cluster, missing, "failed")
     await becomes(cluster, shut, "failed")
     advice = page.locator(".ac-task-error")
-    await watched.open(f"/tasks/{missing['id']}")
+    await watched.open(f"/downloads/{missing['id']}")
     await expect(page.locator(".ac-failure").first).to_contain_text("Attempt 1 on")
     origin.put("/missing.bin", b"here it is")
     await expect(advice).to_contain_text("Add a new link to the same file")
@@ -170,7 +170,7 @@ async def fix_failed_downloads(watched: Watched, cluster: Cluster, origin: Origi
     done = await becomes(cluster, missing, "completed")
     assert cluster.path(done).read_bytes() == b"here it is"
 
-    await watched.open(f"/tasks/{shut['id']}")
+    await watched.open(f"/downloads/{shut['id']}")
     await advice.get_by_role("button", name="New link").click()
     await page.locator("dialog input[name=url]").fill(origin.url("/bytes/70000/shut.bin"))
     await page.get_by_role("dialog").get_by_role("button", name="New link").click()
@@ -193,7 +193,7 @@ async def add_duplicate(page: Page, link: str) -> None:
 
 
 async def move_selected(watched: Watched, to: Node) -> None:
-    page = await watched.open("/tasks?q=disk")
+    page = await watched.open("/downloads?q=disk")
     await page.get_by_label("Select all on this page").check()
     await page.get_by_role("toolbar").get_by_role("button", name="Move to a node").click()
     await page.get_by_role("radio", name=to.name).check()
@@ -259,7 +259,7 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
         await fix_failed_downloads(watched, cluster, origin)
         await add_duplicate(page, origin.url("/bytes/30000000/disk-0.iso", rate=RATE))
         songs = await becomes(cluster, await named(cluster, "album"), "completed")
-        await watched.open(f"/tasks/{songs['id']}")
+        await watched.open(f"/downloads/{songs['id']}")
         await expect(page.locator(".ac-task-files")).to_contain_text("song-2.flac")
         await move_selected(watched, others[0])
         await watched.open("/")

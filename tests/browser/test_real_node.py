@@ -55,7 +55,7 @@ async def test_files_and_limits_of_a_torrent_can_change(watched: Watched, node: 
         (album / f"song-{number}.flac").write_bytes(os.urandom(2_000_000))
     async with swarm(album, tmp_path / "swarm") as seeded:
         torrent.write_bytes(seeded.torrent.data)
-        page = await watched.open("/tasks?add=")
+        page = await watched.open("/downloads?add=")
         await page.locator("input[type=file]").set_input_files(torrent)
         await page.get_by_text("3 of 3 files selected").click()
         await page.get_by_label("song-1.flac").uncheck()
@@ -123,7 +123,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
 ) -> None:
     async with tracker() as tracked:
         torrent = make_torrent(series, tracked.announce)
-        page = await watched.open("/tasks?add=")
+        page = await watched.open("/downloads?add=")
         await page.locator("textarea[name=text]").fill(re.sub("&dn=[^&]*", "", torrent.magnet))
         await page.get_by_label("Choose the files first").check()
         await page.locator("dialog button[type=submit]").click()
@@ -138,7 +138,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
             await page.get_by_label("65 matches").uncheck()
             assert await watched.violations() == []
 
-            await watched.open("/tasks")
+            await watched.open("/downloads")
             await expect(page.locator("[data-task]")).to_contain_text("choose its files")
             await page.get_by_role("link", name="series").click()
             await expect(page.get_by_text("13 of 130")).to_be_visible()
@@ -152,7 +152,7 @@ async def test_files_of_a_magnet_link_are_chosen_first(
 async def test_finished_torrent_shows_all_its_files(watched: Watched, node: Node, series: Path, tmp_path: Path) -> None:
     async with swarm(series, tmp_path / "swarm") as seeded:
         _, task = await node.post("/tasks", {"url": seeded.url})
-        page = await watched.open(f"/tasks/{task['id']}")
+        page = await watched.open(f"/downloads/{task['id']}")
         await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
     await page.locator(".ac-task-files .ac-show-more").click()
     await expect(page.locator(".ac-task-files .ac-file a[download]")).to_have_count(130)
@@ -183,7 +183,7 @@ async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series
 
 
 async def test_pasted_downloads_can_be_edited_and_found(watched: Watched, node: Node) -> None:
-    page = await watched.open("/tasks?add=")
+    page = await watched.open("/downloads?add=")
     links = [f"http://127.0.0.1:9/debian-13-DVD-{name}.iso" for name in ("one", "two", "three", "four")]
     await page.locator("textarea[name=text]").fill(
         "\n".join([*(f"Get it at {link}, now" for link in links), "http://"])
@@ -232,12 +232,12 @@ async def test_page_can_be_kept_and_a_login_host_allowed(watched: Watched, node:
         origin.expire("/film.mkv")
         _, film = await node.post("/tasks", {"url": origin.url("/film.mkv")})
         _, data = await node.post("/tasks", {"url": archive.url.replace("//", f"//{USER}:old@")})
-        page = await watched.open(f"/tasks/{film['id']}")
+        page = await watched.open(f"/downloads/{film['id']}")
         await expect(page.locator(".ac-task-error")).to_contain_text("This link has expired")
         await page.get_by_role("button", name="Keep it anyway").click()
         await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
 
-        await watched.open(f"/tasks/{data['id']}")
+        await watched.open(f"/downloads/{data['id']}")
         await page.get_by_role("button", name="Allow host").click()
         await expect(page.get_by_label("Trusted hosts")).to_have_value(archive.login_host)
         await page.get_by_label("User name").fill(USER)
@@ -246,7 +246,7 @@ async def test_page_can_be_kept_and_a_login_host_allowed(watched: Watched, node:
         await page.keyboard.press("Enter")
         await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
 
-        await watched.open("/tasks?add=")
+        await watched.open("/downloads?add=")
         await page.locator("textarea[name=text]").fill(f"{archive.url}?again")
         await page.get_by_role("button", name="More options").click()
         await page.get_by_label("HTTP headers").fill(f"Authorization: {archive.logins[-1]}")
@@ -265,7 +265,7 @@ async def test_failed_download_shows_its_bytes_and_continues_with_a_login(watche
         return Response(401) if expired.is_set() else replace(file(request, body), cut=3_000_000, cut_when=expired)
 
     async with scripted(respond) as server:
-        page = await watched.open("/tasks?add=")
+        page = await watched.open("/downloads?add=")
         await page.locator("textarea[name=text]").fill(f"{server.url}/get")
         await page.get_by_label("File name").fill("draft.bin")
         await page.get_by_label("Add as paused").check()

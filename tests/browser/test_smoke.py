@@ -145,7 +145,7 @@ async def test_page_continues_on_another_node(cluster: BusySite, browser: Browse
     ):
         port = int(other.rpartition(":")[2])
         await cluster.site.update(cluster.nodes[1].me.name, address="127.0.0.1", ui_port=port)
-        page = await watched.open("/tasks?show=completed&sort=name")
+        page = await watched.open("/downloads?show=completed&sort=name")
         await page.wait_for_function(f"Object.values(ariacluster.state.nodes).some((node) => node.ui_port === {port})")
         before = await page.evaluate("ariacluster.state.sequence")
         await page.wait_for_function(f"ariacluster.state.sequence > {before}")
@@ -155,8 +155,8 @@ async def test_page_continues_on_another_node(cluster: BusySite, browser: Browse
         app.kill()
         await app.wait()
         link = page.get_by_role("link", name=f"Continue on {cluster.nodes[1].me.name}")
-        await expect(link).to_have_attribute("href", re.compile(rf"{other}/tasks\?show=completed&sort=name#"))
-        await expect(page).to_have_url(f"{other}/tasks?show=completed&sort=name")  # by itself, after some seconds
+        await expect(link).to_have_attribute("href", re.compile(rf"{other}/downloads\?show=completed&sort=name#"))
+        await expect(page).to_have_url(f"{other}/downloads?show=completed&sort=name")  # by itself, after some seconds
         await expect(page.locator("[data-task]")).to_have_count(50)
 
 

@@ -39,7 +39,7 @@ async def test_page_and_dialog_are_accessible_and_update_live(
 ) -> None:
     row = await cluster.download(HOSTILE)
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
-        page = await watched.open(f"/tasks/{row.id}")
+        page = await watched.open(f"/downloads/{row.id}")
         await expect(page.locator("h1")).to_contain_text("onerror")
         await expect(page.locator(".ac-pieces i").first).to_be_visible()
         await expect(page.locator(".ac-task-reason")).to_contain_text("Chosen because: 1 of ")
@@ -71,7 +71,7 @@ async def test_page_shows_the_share_of_each_node(
     fetch = AsyncMock(return_value=LiveResource(id=task.id, running=True, nodes=nodes))
     monkeypatch.setattr(LiveDetails, "fetch", fetch)
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
-        page = await watched.open(f"/tasks/{task.id}")
+        page = await watched.open(f"/downloads/{task.id}")
         shares = page.get_by_role("list", name="Share per node")
         await expect(shares.get_by_role("link")).to_have_text([own.name, relay.name])
         await expect(shares.locator("small")).to_contain_text(["Uplink dsl", "Uplink <img"])
@@ -113,7 +113,7 @@ async def test_links_and_files_are_added_from_any_page(cluster: BusySite, browse
 @pytest.mark.slow
 async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
-        page = await watched.open("/tasks?add=1")
+        page = await watched.open("/downloads?add=1")
         await page.locator("textarea[name=text]").fill("http://a.example/x\n" + "no link\n" * 12)
         await page.locator(".ac-add-more-options").click()
         await page.locator("input[name=tags]").fill("gpu")
@@ -135,11 +135,11 @@ async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp
 async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     row = cluster.state.tasks[cluster.ids("failed")[0]]
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=failed&sort=name")
+        page = await watched.open("/downloads?show=failed&sort=name")
         await page.locator(f"[data-task='{row.id}'] a").first.click()
-        await expect(page).to_have_url(f"{url}/tasks/{row.id}")
+        await expect(page).to_have_url(f"{url}/downloads/{row.id}")
         await page.locator(".ac-back").click()
-        await expect(page).to_have_url(f"{url}/tasks?show=failed&sort=name")
+        await expect(page).to_have_url(f"{url}/downloads?show=failed&sort=name")
         await page.locator(f"[data-task='{row.id}'] a").first.click()
         advice = page.locator(".ac-task-error")
         await expect(advice).to_be_visible()
@@ -156,7 +156,7 @@ async def test_links_are_copied_without_the_clipboard_api(cluster: BusySite, bro
     row = await cluster.download("a.iso")
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         await watched.page.add_init_script("delete Navigator.prototype.clipboard")
-        page = await watched.open(f"/tasks/{row.id}")
+        page = await watched.open(f"/downloads/{row.id}")
         await page.get_by_role("button", name="More actions").click()
         await page.get_by_role("menuitem", name="Copy link").click()
         await expect(page.locator(".ac-toast")).to_contain_text("Copied")

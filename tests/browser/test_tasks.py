@@ -45,7 +45,7 @@ async def test_hostile_names_are_harmless(
     await cluster.download(ARABIC)
     await cluster.download(HOSTILE, **{"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200})
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
-        page = await watched.open("/tasks?show=downloading")
+        page = await watched.open("/downloads?show=downloading")
         await expect(page.get_by_text("onerror")).to_be_visible()
         await expect(page.get_by_text(ARABIC)).to_be_visible()
         percent = page.locator(".ac-td-progress .ac-num").first
@@ -74,12 +74,12 @@ async def test_hostile_names_are_harmless(
 @pytest.mark.slow
 async def test_keyboard(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=completed&sort=name")
+        page = await watched.open("/downloads?show=completed&sort=name")
         await expect(rows(page)).to_have_count(50)
         await page.keyboard.press("/")
         await expect(page.locator("[data-ac-search]")).to_be_focused()
         await page.keyboard.type("jxp")  # no shortcuts while typing
-        await expect(page).to_have_url(f"{url}/tasks?show=completed&sort=name&q=jxp")
+        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name&q=jxp")
         await page.locator("[data-ac-search]").fill("")
         await page.keyboard.press("Escape")
         await expect(rows(page)).to_have_count(50)
@@ -113,11 +113,11 @@ async def test_keyboard(cluster: BusySite, browser: Browser, tmp_path: Path) -> 
         await page.keyboard.press("Enter")
         await expect(page.locator("h1")).to_have_text(min(names_of(cluster, "completed"), key=str.casefold))
         await page.go_back()
-        await expect(page).to_have_url(f"{url}/tasks?show=completed&sort=name")
+        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name")
         await expect(rows(page)).to_have_count(50)
         await page.keyboard.press("k")  # up without a current row: the last one; then down: the next page
         await page.keyboard.press("j")
-        await expect(page).to_have_url(f"{url}/tasks?show=completed&sort=name&page=2")
+        await expect(page).to_have_url(f"{url}/downloads?show=completed&sort=name&page=2")
         await expect(rows(page).nth(0).locator("a").first).to_be_focused()
         watched.clean()
 
@@ -128,7 +128,7 @@ def names_of(cluster: BusySite, status: str) -> list[str]:
 
 async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=downloading&sort=name")
+        page = await watched.open("/downloads?show=downloading&sort=name")
         await expect(rows(page).nth(4)).to_be_visible()
         await rows(page).nth(0).get_by_role("checkbox").click()
         await rows(page).nth(3).get_by_role("checkbox").click(modifiers=["Shift"])
@@ -144,14 +144,14 @@ async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser
         await page.keyboard.press("z")
         await until(lambda: "paused" not in {cluster.state.tasks[one].state for one in ids}, "they are resumed")
 
-        await page.goto(f"{url}/tasks?show=failed")
+        await page.goto(f"{url}/downloads?show=failed")
         await page.locator(".ac-th input[type=checkbox]").click()
         await expect(bulk.get_by_role("button", name="Pause")).to_have_count(0)
         await bulk.get_by_role("button", name="Retry").click()
         await until(lambda: not names_of(cluster, "failed"), "they are retried")
         await expect(page.locator(".ac-empty")).to_contain_text("No failed downloads")
 
-        await page.goto(f"{url}/tasks?show=completed&q=iso")
+        await page.goto(f"{url}/downloads?show=completed&q=iso")
         await page.locator(".ac-th input[type=checkbox]").click()
         before = [name for name in names_of(cluster, "completed") if "iso" in name]
         await bulk.get_by_role("button", name="that match").click()
@@ -167,7 +167,7 @@ async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser
 
 async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=paused&sort=name")
+        page = await watched.open("/downloads?show=paused&sort=name")
         first, second = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(2)]
         await page.keyboard.press("j")
         await page.keyboard.press("Delete")
@@ -193,7 +193,7 @@ async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tm
 @pytest.mark.slow
 async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=paused&sort=name")
+        page = await watched.open("/downloads?show=paused&sort=name")
         victim = await rows(page).nth(0).get_attribute("data-task") or ""
         await page.keyboard.press("j")
         await page.keyboard.press("Delete")
@@ -208,7 +208,7 @@ async def test_rows_keep_their_places_while_some_are_selected(
     cluster: BusySite, browser: Browser, tmp_path: Path
 ) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks?show=downloading&sort=-size")
+        page = await watched.open("/downloads?show=downloading&sort=-size")
         await expect(rows(page).nth(4)).to_be_visible()
         order = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(5)]
         await rows(page).nth(2).get_by_role("checkbox").click()
@@ -227,19 +227,19 @@ async def test_rows_keep_their_places_while_some_are_selected(
 async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     node = cluster.nodes[2].me.name
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/tasks")
+        page = await watched.open("/downloads")
         await page.get_by_role("button", name="Completed").click()
         await page.get_by_label("Filter by node").select_option(node)
         await page.get_by_label("Filter by tag").select_option("kind=linux")
         await page.get_by_role("button", name="Size").click()
         await expect(page.locator("[aria-sort=descending]")).to_have_text("Size")
-        await expect(page).to_have_url(f"{url}/tasks?show=completed&node={node}&tag=kind%3Dlinux&sort=-size")
+        await expect(page).to_have_url(f"{url}/downloads?show=completed&node={node}&tag=kind%3Dlinux&sort=-size")
         await expect(rows(page).locator(".ac-td-node").first).to_have_text(node)
         shown = await page.locator(".ac-td-text > a").all_text_contents()
         await page.reload()
         await expect(page.locator(".ac-td-text > a").first).to_have_text(shown[0])
         assert await page.locator(".ac-td-text > a").all_text_contents() == shown
-        await page.goto(f"{url}/tasks?node=nowhere")
+        await page.goto(f"{url}/downloads?node=nowhere")
         await expect(page.locator(".ac-empty")).to_be_visible()
         await page.get_by_role("button", name="Clear filter").click()
         await expect(rows(page)).to_have_count(50)
@@ -249,7 +249,7 @@ async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path:
 @pytest.mark.slow
 async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
-        page = await watched.open("/tasks?show=downloading")
+        page = await watched.open("/downloads?show=downloading")
         row = rows(page).nth(1)
         await expect(row).to_be_visible()
         task = await row.get_attribute("data-task") or ""
@@ -261,7 +261,7 @@ async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tm
         await expect(page.get_by_role("menu")).to_be_visible()
         await page.get_by_role("menuitem", name="Pause").click()
         await until(lambda: cluster.state.tasks[task].state == "paused", "it is paused")
-        assert page.url.endswith("/tasks?show=downloading")
+        assert page.url.endswith("/downloads?show=downloading")
         await expect(page.get_by_role("button", name="Undo")).to_be_visible()
         await page.locator(".ac-fab").click(trial=True)  # the toast does not cover it
         watched.clean()
@@ -270,7 +270,7 @@ async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tm
 @pytest.mark.slow
 async def test_actions_and_errors_fit_on_a_phone(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
-        page = await watched.open("/tasks?show=downloading&sort=name")
+        page = await watched.open("/downloads?show=downloading&sort=name")
         await expect(rows(page).first.get_by_role("button", name="Pause")).to_be_in_viewport(ratio=1)
         await rows(page).first.get_by_role("checkbox").check()
         for name in ("Pause", "Remove", "Clear selection"):
@@ -293,7 +293,7 @@ async def test_empty_list_explains_how_to_add_downloads(browser: Browser, tmp_pa
         webapp(tmp_path, cluster.url) as (url, _),
         visiting(browser, url) as watched,
     ):
-        page = await watched.open("/tasks")
+        page = await watched.open("/downloads")
         await expect(page.locator(".ac-empty")).to_contain_text("No downloads yet")
         await expect(page.locator(".ac-empty code")).to_contain_text("ariacluster add")
         assert await watched.violations() == []

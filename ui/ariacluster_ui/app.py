@@ -27,6 +27,7 @@ from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, t, translate
 from ariacluster_ui.layout import Layout, warn_of_exposed_secret
 from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.logins import LoginMiddleware, Logins
+from ariacluster_ui.pages import old_addresses
 from ariacluster_ui.pages.task_list import add_preview
 from ariacluster_ui.push import Publisher, Tab
 from ariacluster_ui.security import AccessPolicy, SecurityMiddleware
@@ -251,6 +252,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)
+    old_addresses.add_routes()
     store.on_exposed_secret = warn_of_exposed_secret
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()

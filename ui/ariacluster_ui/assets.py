@@ -26,7 +26,7 @@ SCRIPTS = STATIC / "js"
 
 STYLE_SHEETS = (
     "themes", "base", "dashboard", "nodes", "statistics", "activity", "settings",
-    "task_list", "files", "task_page", "add_dialog", "access", "connect",
+    "task_list", "task_page", "add_dialog", "access", "connect",
 )  # fmt: skip
 """Later ones override earlier ones. `base` has the frame and everything that pages share."""
 

@@ -78,10 +78,6 @@ class TaskList(VueComponent, script="task_list/table"):
     """
 
 
-class FileList(VueComponent, script="files/files_page"):
-    """`TaskList` with the finished files of all nodes. Its URL also has `type` and `size`."""
-
-
 class TaskDetail(VueComponent, script="task_page/task_page"):
     """The page of one download. Emits `ready`, `action`, `choose` for the files of a torrent, `start` with `files`,
     `find` with a `text`, and `files` with the view of a group's files, which is in the URL (`show`, `q`, `after`).

@@ -41,7 +41,7 @@ async def first_rows(browser: Browser, url: str) -> tuple[float, float]:
         session = await page.context.new_cdp_session(page)
         await session.send("Network.enable")
         await session.send("Network.emulateNetworkConditions", SLOW_CONNECTION)
-        await page.goto(f"{url}/tasks", wait_until="commit")
+        await page.goto(f"{url}/downloads", wait_until="commit")
         await page.wait_for_selector(".ac-preview a")
         await page.wait_for_selector("[data-task]", timeout=60_000)
         return await page.evaluate(FIRST_PAINT) / 1000, await page.evaluate("performance.now()") / 1000
@@ -56,7 +56,7 @@ async def main() -> None:
                 link = origin.url(f"/bytes/30000000/disk-{number}.iso", rate=50_000)
                 await node.post("/tasks", {"url": link, "options": {"split": "1"}, "paused": number >= 15})
             async with webapp(Path(work), f"http://{node.address}") as (url, _):
-                for path, budget in (("/tasks", 3), ("/", 5)):
+                for path, budget in (("/downloads", 3), ("/", 5)):
                     idle, used = [await cpu_percent(browser, url, path, in_use=one) for one in (False, True)]
                     running = (await node.get("/status"))[1]["tasks_by_status"]["downloading"]
                     console.print(

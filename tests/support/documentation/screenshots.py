@@ -17,9 +17,9 @@ WHERE = Path(__file__).parents[3] / "docs" / "pictures"
 
 SIMULATED = {
     "dashboard-dark.png": "/",
-    "downloads-light.png": "/tasks?sort=-speed",
-    "download-light.png": "/tasks/{task}",
-    "add-phone.png": "/tasks?add=1",
+    "downloads-light.png": "/downloads?sort=-speed",
+    "download-light.png": "/downloads/{task}",
+    "add-phone.png": "/downloads?add=1",
     "statistics-light.png": "/statistics",
 }
 """The pictures of the simulated cluster, with their pages. The end of a name chooses the look."""

@@ -7,7 +7,6 @@ import pytest
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.resources import LocationResource, NamedId, ResultResource, TaskResource, TransferResource
 from ariacluster_ui.presenters.allowed_actions import allowed_actions
-from ariacluster_ui.presenters.files import file_row
 from ariacluster_ui.presenters.tasks import copy_rows, detail_row, list_row
 from tests.support.resources import completed, task
 
@@ -78,7 +77,6 @@ def test_actions_depend_on_the_copies(changes: dict[str, Any], offered: set[str]
     assert set(allowed_actions(finished(**changes))) & (offered | missing) == offered
 
 
-def test_lost_files_can_be_downloaded_again_from_their_page_and_the_list_of_files() -> None:
+def test_lost_files_can_be_downloaded_again_from_their_page() -> None:
     lost = finished(locations=[], damaged=[DAMAGED], can_retry_copies=True)
     assert detail_row(lost)["advice"]["actions"] == ["redownload", "remove"]
-    assert file_row(lost)["actions"] == ["redownload", "verify", "delete"]

@@ -35,7 +35,7 @@ async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
         yield one
 
 
-@pytest.mark.parametrize("path", ["/", "/tasks", "/nodes", "/activity", "/settings"])
+@pytest.mark.parametrize("path", ["/", "/downloads", "/nodes", "/activity", "/settings"])
 async def test_every_page_has_a_title(visitor: Visitor, path: str) -> None:
     await visitor.open(path)
     assert visitor.one(PageHeader).props["title"]
@@ -66,7 +66,20 @@ async def test_visitor_cannot_join_even_past_the_dialog(visitor: Visitor, monkey
 
 async def test_page_is_sent_after_a_stall(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app, "add_preview", lambda *_: asyncio.sleep(3.1))  # NiceGUI's own limit is 3 seconds
-    assert (await visitor.user.http_client.get("/tasks")).status_code == 200
+    assert (await visitor.user.http_client.get("/downloads")).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("/tasks?show=failed", "/downloads?show=failed"),
+        ("/tasks/a%3Fb", "/downloads/a%3Fb"),
+        ("/files?node=nas", "/downloads?show=completed&node=nas"),
+    ],
+)
+async def test_old_address_redirects(visitor: Visitor, old: str, new: str) -> None:
+    response = await visitor.user.http_client.get(old, headers={"X-Forwarded-Prefix": "/aria"}, follow_redirects=False)
+    assert response.headers["Location"] == f"/aria{new}"
 
 
 async def test_unknown_page_is_reported_inside_the_frame(visitor: Visitor) -> None:

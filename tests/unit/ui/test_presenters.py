@@ -15,7 +15,7 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings
 from ariacluster_ui.presenters.allowed_actions import matching_filter
-from ariacluster_ui.presenters.files import file_query
+from ariacluster_ui.presenters.tasks import list_query
 from tests.support.fakes.site import FakeSite
 from tests.support.resources import node
 
@@ -114,7 +114,7 @@ class TestActivity:
 
     def test_event_links_to_its_task(self) -> None:
         row = activity.event_row(self.entry(task_name="a.iso", node="id-nas", node_name="nas"))
-        assert (row["to"], row["name"], row["icon"], row["tone"]) == ("/tasks/" + "1" * 16, "a.iso", "check", "ok")
+        assert (row["to"], row["name"], row["icon"], row["tone"]) == ("/downloads/" + "1" * 16, "a.iso", "check", "ok")
 
     def test_event_about_a_removed_task_has_no_link(self) -> None:
         assert activity.event_row(self.entry(kind="task_removed"))["to"] is None
@@ -181,6 +181,6 @@ class TestNodeLimits:
 
 
 def test_deleting_all_matching_files_keeps_every_filter() -> None:
-    view = file_query({"type": "video", "size": "1 GB", "node": "nas", "q": "cat"})
-    wanted = TaskFilter(status=["completed"], q="cat", file_type="video", min_size=10**9, stored_on="nas")
+    view = list_query({"show": "completed", "node": "nas", "q": "cat"})
+    wanted = TaskFilter(status=["completed"], q="cat", stored_on="nas")
     assert matching_filter(view, "delete") == wanted

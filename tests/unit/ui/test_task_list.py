@@ -130,7 +130,7 @@ async def cluster() -> AsyncIterator[BusySite]:
 @pytest.fixture
 async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
     async with visit(cluster) as one:
-        await one.open("/tasks")
+        await one.open("/downloads")
         yield one
 
 
@@ -179,7 +179,7 @@ class TestList:
     ) -> None:
         monkeypatch.setattr(task_list, "REFRESH_S", 0.1)
         await visitor.go("/")
-        await visitor.go("/tasks")
+        await visitor.go("/downloads")
         await show(visitor, show="failed")
         added = await cluster.download("one-more.iso")
         await cluster.site.fail(added.id)
@@ -394,7 +394,7 @@ class TestPendingRemovals:
         await visitor.toast("1 download removed")
         await visitor.go("/nodes")
         assert visitor.one(NodeCards) and visitor.one(PageHeader)
-        await visitor.go("/tasks")
+        await visitor.go("/downloads")
         assert removed not in (await show(visitor, number=2, show="failed"))["ids"]
         await until(lambda: removed not in cluster.state.tasks, "it is removed")
 
@@ -437,7 +437,7 @@ class TestPendingRemovals:
         await visitor.toast("2 downloads removed")
         assert cluster.api.writes == [BULK] * 2
         visitor.disconnect()
-        await visitor.open("/tasks")
+        await visitor.open("/downloads")
         assert (await show(visitor, number=2, show="failed"))["ids"] == before["ids"][3:]
         for toast in ("undo-1", "undo-2"):
             await visitor.emit(AppFrame, "undo", toast)
@@ -457,7 +457,7 @@ class TestShutdown:
         monkeypatch.setattr(pending_removals, "DELAY_S", 3600.0)
 
     async def remove_one(self, visitor: Visitor) -> str:
-        await visitor.open("/tasks")
+        await visitor.open("/downloads")
         removed: str = (await show(visitor, show="failed"))["ids"][0]
         await run(visitor, "remove", [removed])
         await visitor.toast("1 download removed")

@@ -166,7 +166,7 @@ def row(cluster: BusySite) -> TaskResource:
 
 
 async def open_task(visitor: Visitor, row: TaskResource) -> None:
-    await visitor.open(f"/tasks/{row.id}")
+    await visitor.open(f"/downloads/{row.id}")
     await until(lambda: visitor.one(PageHeader).props["title"] == row.name, "the task is loaded")
 
 
@@ -183,7 +183,7 @@ class TestPage:
     async def test_result_of_an_action_is_not_reverted_by_late_events(
         self, visitor: Visitor, row: TaskResource
     ) -> None:
-        await visitor.open(f"/tasks/{row.id}")
+        await visitor.open(f"/downloads/{row.id}")
         await until(lambda: row.id in visitor.store.tasks, "the task is watched")
         await visitor.pushes()
         visitor.scripts.clear()
@@ -207,7 +207,7 @@ class TestPage:
         self, cluster: BusySite, visitor: Visitor
     ) -> None:
         done = cluster.ids("completed")[0]
-        await visitor.open(f"/tasks/{done}")
+        await visitor.open(f"/downloads/{done}")
         await visitor.message("task_history")
         visitor.scripts.clear()
         await visitor.emit(TaskDetail, "ready")
@@ -225,7 +225,7 @@ class TestPage:
         assert field["image"].startswith("data:image/svg+xml")
 
     async def test_unknown_download_is_reported(self, visitor: Visitor) -> None:
-        await visitor.open("/tasks/ffffffffffffffff")
+        await visitor.open("/downloads/ffffffffffffffff")
         assert (await visitor.shown(EmptyState)).props["heading"] == "Download not found"
 
     @pytest.mark.parametrize(

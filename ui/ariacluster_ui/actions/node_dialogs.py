@@ -111,7 +111,7 @@ class NodeActions:
             force = bool(values.get("force")) or plan.recovery is not None
             await client.remove_node(plan.node.id, force=force, deliver_to=deliver_to)
             self._layout.toast(t("remove.done", node=name))
-            ui.navigate.to("/tasks?show=attention" if plan.lost else "/nodes")
+            ui.navigate.to("/downloads?show=attention" if plan.lost else "/nodes")
 
         fields = []
         if plan.needs_target:

@@ -136,7 +136,7 @@ class AddDialog:
                 rejected[file.name] = item
         self._report(added, rejected, remaining)
         if pause and added and not rejected:
-            ui.navigate.to(f"/tasks/{added[0]}" if len(added) == 1 else "/tasks")
+            ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
 
     async def _add_group(self, form: dict[str, Any]) -> None:
         client, request = self._layout.store.client, parse_group(form)
@@ -152,7 +152,7 @@ class AddDialog:
         if failed := form.get("failed_task"):
             with suppress(AriaClusterError):  # the group is added anyway
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
-            ui.navigate.to(f"/tasks/{result.task.id}")
+            ui.navigate.to(f"/downloads/{result.task.id}")
         self._layout.send({"type": "add_result", "rejected": []})
         self._layout.toast(
             result_text(result, replace=request.replace),

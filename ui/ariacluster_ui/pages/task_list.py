@@ -1,11 +1,10 @@
-"""`/tasks` and `/files`: the lists of all downloads and of their finished files. Their view is in the URL."""
+"""`/downloads`: the list of all downloads. Its view is in the URL."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from html import escape
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from nicegui import ui
@@ -13,11 +12,10 @@ from nicegui import ui
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol.resources import StatusResource, TaskResource
 from ariacluster_ui.actions.selected_tasks import ListActions
-from ariacluster_ui.components import FileList, TaskList
+from ariacluster_ui.components import TaskList
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, LIST_ACTIONS
-from ariacluster_ui.presenters.files import FILE_ACTIONS, file_query, file_row
 from ariacluster_ui.presenters.tasks import (
     DEFAULT_SORTS,
     LIST_TABS,
@@ -42,34 +40,18 @@ LIVE_SORTS = ("speed", "progress")
 """Sort orders that change even if no task does."""
 
 
-class ListKind(NamedTuple):
-    """The differences between the lists: the key of the title, the component, the request for a view, and the rows."""
-
-    title: str
-    component: Callable[..., ui.element]
-    query: Callable[[Mapping[str, Any]], dict[str, Any]]
-    row: Callable[[TaskResource], dict[str, Any]]
-
-
-DOWNLOADS = ListKind("nav.tasks", partial(TaskList, allowed=LIST_ACTIONS), list_query, list_row)
-FILES = ListKind("nav.files", partial(FileList, allowed=FILE_ACTIONS), file_query, file_row)
-
-
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
     actions = ListActions(layout)
-    return {
-        "/tasks": lambda: TasksPage(layout, actions, DOWNLOADS),
-        "/files": lambda: TasksPage(layout, actions, FILES),
-    }
+    return {"/downloads": lambda: TasksPage(layout, actions)}
 
 
 async def add_preview(layout: Layout, prefix: str) -> None:
-    """Put the first rows into the HTML of `/tasks`: on a slow connection, it arrives many seconds before the scripts.
+    """Put the first rows into the HTML of `/downloads`: on a slow connection, it arrives many seconds before the scripts.
 
     `prefix`: from `assets.path_prefix`. `static/js/task_list/table.js` removes the preview when it has the rows.
     """
     request = layout.client.request
-    if request.url.path == "/tasks":
+    if request.url.path == "/downloads":
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(PREVIEW_TIMEOUT_S):
                 page = await layout.store.client.page(**list_query(request.query_params))
@@ -82,7 +64,7 @@ async def add_preview(layout: Layout, prefix: str) -> None:
 def _preview_row(task: TaskResource, prefix: str) -> str:
     (_, tone), percent = STATUS_ICONS[task.status], short_row(task)["percent"]
     return (
-        f'<a class="ac-tone-{tone}" href="{prefix}/tasks/{escape(task.id)}">'
+        f'<a class="ac-tone-{tone}" href="{prefix}/downloads/{escape(task.id)}">'
         f'<bdi class="ac-truncate">{escape(task.name)}</bdi><span class="ac-pill">{t(f"state.{task.status}")}</span>'
         f'<span class="ac-bar"><i style="width:{percent:.0f}%"></i></span></a>'
     )
@@ -96,11 +78,10 @@ def _revision_of(status: StatusResource) -> tuple[int, int]:
 class TasksPage:
     """The list in one tab."""
 
-    def __init__(self, layout: Layout, actions: ListActions, kind: ListKind) -> None:
-        self._kind = kind
+    def __init__(self, layout: Layout, actions: ListActions) -> None:
         self._layout = layout
         self._actions = actions
-        self._query = kind.query({})
+        self._query = list_query({})
         self._view_number = 0
         """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
         self._request_count = 0
@@ -112,9 +93,10 @@ class TasksPage:
         self._sent_page: dict[str, Any] = {}
         self._revision: tuple[int, int] | None = None
         actions.on_change = self._refresh
-        layout.start_page(t(kind.title))
+        layout.start_page(t("nav.tasks"))
         layout.tab.page_message = self._changes
-        self._list = kind.component(
+        self._list = TaskList(
+            allowed=LIST_ACTIONS,
             actions={name: action._asdict() for name, action in ACTIONS.items()},
             icons=STATUS_ICONS,
             tabs=LIST_TABS,
@@ -129,7 +111,7 @@ class TasksPage:
         view = dict(event.args)
         number = view.get("number")
         self._view_number = number if isinstance(number, int) else 0
-        self._query = self._kind.query(view)
+        self._query = list_query(view)
         await self._refresh()
 
     async def _refresh_if_changed(self) -> None:
@@ -181,7 +163,7 @@ class TasksPage:
         return msgspec.json.encode({"type": "tasks_changed", "rows": changes}).decode() if changes else None
 
     def _rows(self) -> dict[str, dict[str, Any]]:
-        return {task.id: self._kind.row(task) for task in self._tasks.current().values()}
+        return {task.id: list_row(task) for task in self._tasks.current().values()}
 
     async def _run_action(self, event: Any) -> None:
         """The browser shows the expected result until it gets `action_done`."""

@@ -1,4 +1,4 @@
-"""`/tasks/{id}`: progress, pieces, files, links, failures and history of one download."""
+"""`/downloads/{id}`: progress, pieces, files, links, failures and history of one download."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,7 +30,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
     def page(ref: str) -> None:
         TaskPage(layout, ref)
 
-    return {"/tasks/{ref}": page}
+    return {"/downloads/{ref}": page}
 
 
 class TaskPage:
@@ -51,7 +51,7 @@ class TaskPage:
         if known is not None:
             self._tasks.replace([known])
         title = known.name if known else t("task.title")
-        self._header = layout.start_page(title, back="/tasks", back_text=t("nav.tasks"))
+        self._header = layout.start_page(title, back="/downloads", back_text=t("nav.tasks"))
         self._dialogs = TaskDialogs(layout, lambda: self._task)
         self._dialogs.on_change = self._show_change
         self._group_files = GroupFiles(layout)
@@ -77,7 +77,7 @@ class TaskPage:
             self._detail.delete()
             with self._placeholder.classes("ac-card"):
                 heading, text, action = t("task.not_found"), t("task.not_found_text"), t("task.all")
-                EmptyState(icon="file-down", heading=heading, text=text, action=action, to="/tasks")
+                EmptyState(icon="file-down", heading=heading, text=text, action=action, to="/downloads")
             return
         except AriaClusterError as error:
             self._layout.toast(translate(error.message), tone="error")
@@ -111,7 +111,7 @@ class TaskPage:
             try:
                 await self._read()
             except NotFound:
-                ui.navigate.to("/tasks")
+                ui.navigate.to("/downloads")
             else:
                 self._send_task()
                 await self._refresh()

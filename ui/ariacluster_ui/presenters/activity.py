@@ -74,7 +74,7 @@ REMOVAL_EVENTS = ("task_removed", "node_left")
 def event_row(entry: HistoryEntry) -> dict[str, Any]:
     """`name`: the part of the text that is printed in bold; `to`: path of the page about it."""
     icon, tone = EVENT_ICONS.get(entry.kind, ("info", "plain"))
-    to = f"/tasks/{entry.task}" if entry.task else f"/nodes/{entry.node}" if entry.node else None
+    to = f"/downloads/{entry.task}" if entry.task else f"/nodes/{entry.node}" if entry.node else None
     name = entry.task_name or entry.node_name or ""
     return {
         "seq": entry.seq,

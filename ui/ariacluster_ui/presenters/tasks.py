@@ -280,14 +280,18 @@ def changed_rows(before: Mapping[str, dict[str, Any]], now: Mapping[str, dict[st
 
 
 def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
-    """Turn the view in a URL into arguments of `NodeClient.page`. Invalid values are ignored."""
+    """Turn the view in a URL into arguments of `NodeClient.page`. Invalid values are ignored.
+
+    Among the completed downloads, `node` is any node that has the files.
+    """
+    node = str(view.get("node") or "")
     tab = show if (show := str(view.get("show"))) in LIST_TABS else "all"
     sort = str(view.get("sort"))
     page = str(view.get("page") or "1")
     number = int(page) if page.isascii() and page.isdigit() and len(page) < 7 else 1
     return {
         "states": LIST_TABS[tab],
-        "node": str(view.get("node") or ""),
+        **({"node": "", "files": {"stored_on": node}} if node and tab == "completed" else {"node": node}),
         "tags": [tag] if (tag := str(view.get("tag") or "")) else [],
         "q": str(view.get("q") or "")[:MAX_SEARCH_CHARS],
         "sort": sort if sort.removeprefix("-") in SORTS else DEFAULT_SORTS[tab],

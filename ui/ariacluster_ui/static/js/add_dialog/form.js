@@ -413,7 +413,7 @@ export default {
       </template>
       <span v-if="rejected.length && added" class="ac-pill ac-tone-ok ac-add-added"><Icon name="check"/>{{ t('add.done', {n: added}) }}</span>
       <div v-if="rejected.length" ref="rejected" class="ac-add-rejected" role="alert"><b>{{ t('add.rejected', {n: rejected.length + unlisted}) }}</b>
-        <ul><li v-for="(row, i) in rejected" :key="i"><bdi class="ac-mono ac-truncate" :title="row.text">{{ row.text }}</bdi><small>{{ row.reason }} <a v-if="row.task" :href="url('/tasks/' + row.task)" @click="close">{{ t('add.show_existing') }}</a></small></li></ul>
+        <ul><li v-for="(row, i) in rejected" :key="i"><bdi class="ac-mono ac-truncate" :title="row.text">{{ row.text }}</bdi><small>{{ row.reason }} <a v-if="row.task" :href="url('/downloads/' + row.task)" @click="close">{{ t('add.show_existing') }}</a></small></li></ul>
         <button v-if="hasDuplicates" type="button" class="ac-button" :disabled="busy" @click="submit(true)"><Icon name="copy"/>{{ t('add.anyway') }}</button></div>
     </div>
     <footer><p v-if="error" class="ac-form-error ac-add-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>

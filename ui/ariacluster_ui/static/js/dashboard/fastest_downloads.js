@@ -16,9 +16,9 @@ export default {
   methods: { t, url, size: format.size, speed: format.speed, percent: format.percent },
   template: `
 <section class="ac-card" :aria-label="t('fastest.title')">
-  <div class="ac-card-head"><h2>{{ t('fastest.title') }}</h2><a class="ac-more-link" :href="url('/tasks')">{{ t('fastest.all') }}<Icon name="chevron-right"/></a></div>
+  <div class="ac-card-head"><h2>{{ t('fastest.title') }}</h2><a class="ac-more-link" :href="url('/downloads')">{{ t('fastest.all') }}<Icon name="chevron-right"/></a></div>
   <ul v-if="rows.length" class="ac-list">
-    <li v-for="r in rows" :key="r.id"><a class="ac-download-row" :href="url('/tasks/' + r.id)">
+    <li v-for="r in rows" :key="r.id"><a class="ac-download-row" :href="url('/downloads/' + r.id)">
       <span><b class="ac-truncate"><bdi>{{ r.name }}</bdi></b>
         <span class="ac-download-progress"><span class="ac-bar"><i :style="{width: r.percent + '%'}"></i></span><span>{{ r.total ? percent(r.percent) + ' ' + t('of', {size: size(r.total)}) : size(r.done) }}</span></span></span>
       <svg class="ac-sparkline" viewBox="0 0 96 24" preserveAspectRatio="none" aria-hidden="true"><path :d="r.line.line"/><path :d="r.line.area"/></svg>

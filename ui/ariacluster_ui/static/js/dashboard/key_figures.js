@@ -54,7 +54,7 @@ export default {
   <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="clock"/>{{ t('kpi.waiting') }}</div>
     <div class="ac-kpi-number">{{ count(summary.tasks_waiting) }}</div>
-    <div class="ac-kpi-note"><span v-if="paused">{{ t('kpi.paused', {n: paused}) }}</span><span v-if="paused && failed"> · </span><a v-if="failed" :href="url('/tasks?show=failed')">{{ t('kpi.failed', {n: failed}) }}</a><span v-if="!paused && !failed">{{ t('kpi.none_failed') }}</span></div>
+    <div class="ac-kpi-note"><span v-if="paused">{{ t('kpi.paused', {n: paused}) }}</span><span v-if="paused && failed"> · </span><a v-if="failed" :href="url('/downloads?show=failed')">{{ t('kpi.failed', {n: failed}) }}</a><span v-if="!paused && !failed">{{ t('kpi.none_failed') }}</span></div>
   </div>
   <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="hard-drive"/>{{ t('kpi.free') }}</div>

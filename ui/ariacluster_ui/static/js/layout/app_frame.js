@@ -23,8 +23,7 @@ import { slowModeText } from "ariacluster/settings/weekly_hours.js";
 // `shortcut`: the key after "g".
 const PAGES = [
   { path: "/", icon: "layout-dashboard", key: "nav.dashboard", shortcut: "d" },
-  { path: "/tasks", icon: "download", key: "nav.tasks", shortcut: "t" },
-  { path: "/files", icon: "folder", key: "nav.files", shortcut: "f" },
+  { path: "/downloads", icon: "download", key: "nav.tasks", shortcut: "t" },
   { path: "/nodes", icon: "server", key: "nav.nodes", shortcut: "n" },
   { path: "/activity", icon: "activity", key: "nav.activity", shortcut: "a" },
   { path: "/statistics", icon: "chart", key: "nav.statistics", shortcut: "i" },
@@ -80,7 +79,7 @@ export default {
     },
     badge(page) {
       const { tasks_total: tasks, nodes_online: online, nodes_total: nodes } = state.summary;
-      if (page.path === "/tasks" && tasks) return format.count(tasks);
+      if (page.path === "/downloads" && tasks) return format.count(tasks);
       if (page.path === "/nodes" && nodes && this.connected) return `${online}/${nodes}`;
       return "";
     },
@@ -125,7 +124,7 @@ export default {
         this.$emit("add");
       } else if (key === "/" && !document.querySelector("[data-ac-search]")) {
         event.preventDefault();
-        navigate("/tasks?focus=search");
+        navigate("/downloads?focus=search");
       }
     },
   },
@@ -154,7 +153,7 @@ export default {
   </div>
   <div class="ac-topbar">
     <a class="ac-brand" :href="url('/')"><span class="ac-logo"><Icon name="logo"/></span><span>Aria Cluster</span></a>
-    <a class="ac-icon-button" :href="url('/tasks?focus=search')" :aria-label="t('nav.search')"><Icon name="search"/></a>
+    <a class="ac-icon-button" :href="url('/downloads?focus=search')" :aria-label="t('nav.search')"><Icon name="search"/></a>
     <button class="ac-icon-button ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" @click="$emit('slow')"><Icon name="gauge"/></button>
     <button class="ac-icon-button" type="button" :aria-label="t('theme.toggle')" @click="toggleTheme"><Icon :name="state.dark ? 'sun' : 'moon'"/></button>
     <a class="ac-icon-button" :href="url('/settings')" :aria-label="t('nav.settings')"><Icon name="settings"/></a>

@@ -98,7 +98,7 @@ export default {
         <span>{{ nodeTexts.join(' · ') }}</span>
         <template v-if="summary.leader"><span class="ac-sep ac-desktop-only">·</span><span class="ac-desktop-only ac-leader"><Icon name="crown"/>{{ t('header.leader', {name: summary.leader.name}) }}</span></template>
         <template v-if="speed >= 1 && showSpeed && !back"><span class="ac-sep">·</span><span class="ac-num" :title="t('kpi.down')">↓ {{ formatSpeed(speed) }}</span></template>
-        <a v-if="summary.needs_attention" class="ac-pill ac-tone-warn" :href="url('/tasks?show=attention')" :aria-label="attentionText"><Icon name="triangle-alert"/>{{ state.phone ? formatCount(summary.needs_attention) : attentionText }}</a>
+        <a v-if="summary.needs_attention" class="ac-pill ac-tone-warn" :href="url('/downloads?show=attention')" :aria-label="attentionText"><Icon name="triangle-alert"/>{{ state.phone ? formatCount(summary.needs_attention) : attentionText }}</a>
         <a v-if="summary.slow_mode" class="ac-pill ac-tone-warn" :href="url('/settings?focus=slow_speed_limit')"><Icon name="gauge"/>{{ t('slow.limit', {speed: formatSpeed(summary.speed_limit)}) }}</a>
         <template v-if="summary.stale && !summary.alone"><span class="ac-sep">·</span><span>{{ t('header.stale') }}</span></template>
       </p>

@@ -56,7 +56,7 @@ export default {
       <small class="ac-muted">{{ t('role.' + view.role) }}<template v-if="view.uptimeText"> · {{ view.uptimeText }}</template></small></div>
     <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots v-if="!view.witness" :node="view"/></div>
     <div class="ac-node-header-actions">
-      <a v-if="!view.witness" class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('nav.files') }}</a>
+      <a v-if="!view.witness" class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
       <button v-if="view.status === 'draining'" type="button" class="ac-button" @click="run('undrain')"><Icon name="play"/>{{ t('node.undrain') }}</button>
       <button v-else-if="!view.witness" type="button" class="ac-button" :disabled="view.offline" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
       <button v-if="!view.witness" type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>

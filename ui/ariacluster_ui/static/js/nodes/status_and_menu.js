@@ -46,7 +46,7 @@ export function webAppUrl(node, path, offline = "") {
   return `${node.api_url.replace(/\d+$/, node.ui_port)}${path}#${carried}`;
 }
 
-export const largestFilesUrl = (name) => url(`/files?node=${encodeURIComponent(name)}&sort=-size`);
+export const largestFilesUrl = (name) => url(`/downloads?show=completed&node=${encodeURIComponent(name)}&sort=-size`);
 
 function uptimeText(node, stats) {
   if (node.status === "offline") return stats.seen ? t("node.seen", { ago: format.age(state.now - stats.seen) }) : "";

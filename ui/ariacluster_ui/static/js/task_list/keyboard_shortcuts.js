@@ -34,7 +34,7 @@ export const keyboardControl = {
         x: () => this.current && this.select(this.current, event),
         p: () => this.togglePause(ids),
         delete: () => this.run("remove", ids),
-        enter: () => this.current && navigate(`/tasks/${this.current}`),
+        enter: () => this.current && navigate(`/downloads/${this.current}`),
       };
       const run = control ? this.selectMore : shortcuts[key.toLowerCase()];
       if (!run) return;

@@ -23,7 +23,7 @@ import { TaskRow } from "ariacluster/task_list/cells.js";
 import { TaskToolbar } from "ariacluster/task_list/filter_bar.js";
 import { listAppearance } from "ariacluster/task_list/view_menu.js";
 
-const VIEW_PARAMS = ["show", "q", "node", "tag", "type", "size", "sort", "page"];
+const VIEW_PARAMS = ["show", "q", "node", "tag", "sort", "page"];
 const DESCENDING_FIRST = ["progress", "speed", "updated", "size"]; // columns where the first click puts the largest on top
 const FINISHED_TABS = ["paused", "completed", "failed", "canceled"];
 const GROUP_NAMES = new Map([
@@ -215,7 +215,7 @@ export default {
       setQuery({ page: null, ...changes });
     },
     clearFilter() {
-      this.changeView({ show: null, q: null, node: null, tag: null, type: null, size: null });
+      this.changeView({ show: null, q: null, node: null, tag: null });
     },
     requestView() {
       this.viewNumber += 1;
@@ -377,7 +377,7 @@ export default {
       if (event.ctrlKey || event.metaKey || event.shiftKey || this.selectedCount) {
         event.preventDefault();
         this.select(task.id, event);
-      } else if (!getSelection()?.toString()) navigate(`/tasks/${task.id}`);
+      } else if (!getSelection()?.toString()) navigate(`/downloads/${task.id}`);
     },
     openMenu(task, x, y) {
       this.current = task.id;
@@ -427,7 +427,7 @@ export default {
     onMenuItem(id) {
       const { task, bulk } = this.menu;
       this.menu = null;
-      if (id === "open") navigate(`/tasks/${task.id}`);
+      if (id === "open") navigate(`/downloads/${task.id}`);
       else if (id === "node") this.changeView({ node: nodeName(task.node) });
       else this.run(id, bulk ? null : [task.id]);
     },

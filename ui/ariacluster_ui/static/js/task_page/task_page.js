@@ -260,7 +260,7 @@ export default {
     copy: copyAndConfirm,
   },
   template: `
-<div v-if="removed" class="ac-card ac-empty"><Icon name="trash-2"/><b>{{ t('task.removed') }}</b><p>{{ t('task.removed_text') }}</p><a class="ac-button" :href="url('/tasks')">{{ t('task.all') }}</a></div>
+<div v-if="removed" class="ac-card ac-empty"><Icon name="trash-2"/><b>{{ t('task.removed') }}</b><p>{{ t('task.removed_text') }}</p><a class="ac-button" :href="url('/downloads')">{{ t('task.all') }}</a></div>
 <div v-else-if="!task" class="ac-skeleton ac-task-skeleton"></div>
 <div v-else class="ac-task"><div class="ac-task-main">
   <FirstFileChoice v-if="task.file_choice" :task="task" :choice="details?.choice" @start="$emit('start', $event)"/>
