@@ -1,0 +1,32 @@
+// The choice of where finished files go. Its value is a `deliver_to`: a node, a tag of nodes, "all", or empty.
+import { nodeName, state, t } from "ariacluster";
+
+export function targetName(target) {
+  if (target === "all") return t("save_to.all");
+  return target.includes("=") ? t("save_to.tag", { tag: target }) : nodeName(target);
+}
+
+export const SaveTo = {
+  // `emptyLabel`: what happens without a choice. `nodesOnly`: offer no target that stands for several nodes.
+  props: { modelValue: String, emptyLabel: String, nodesOnly: Boolean },
+  emits: ["update:modelValue"],
+  computed: {
+    targets({ modelValue, emptyLabel, nodesOnly }) {
+      const nodes = Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name));
+      const hasNamesake = (node) => nodes.some((other) => other !== node && other.name === node.name);
+      const targets = nodes.map((node) => (hasNamesake(node) ? node.id : node.name));
+      if (!nodesOnly && nodes.length > 1)
+        targets.push("all", ...new Set(nodes.flatMap((node) => node.tags).filter((tag) => tag.includes("="))));
+      const offered = targets.filter((target) => targetName(target) !== emptyLabel);
+      if (!modelValue || offered.includes(modelValue)) return offered;
+      // The present value may be the id of a node, or name one that is gone.
+      return [modelValue, ...offered.filter((target) => targetName(target) !== targetName(modelValue))];
+    },
+  },
+  methods: { t, targetName },
+  template: `
+<select name="deliver_to" :value="modelValue || ''" @change="$emit('update:modelValue', $event.target.value)">
+  <option value="">{{ emptyLabel || t('save_to.downloader') }}</option>
+  <option v-for="target in targets" :key="target" :value="target">{{ targetName(target) }}</option>
+</select>`,
+};
