@@ -41,6 +41,9 @@ TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
 NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG", "TEMPORARY_NODE"})
 """`ARIACLUSTER_*` variables that are read elsewhere."""
 
+FORMER_NAMES = {"witness": "drained"}
+"""Names of settings that existing installations may still use, with their present names."""
+
 PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "password_file", "join_secret_file")
 """The settings that name a file or a folder."""
 
@@ -122,8 +125,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_SLOTS), describe("Number of simultaneous downloads.")] = (
         DEFAULT_SLOTS
     )
-    witness: Annotated[
-        bool, describe("Vote, but don't download. Two machines and a witness survive the loss of any one.")
+    drained: Annotated[
+        bool,
+        describe(
+            "Start drained: this node gets no downloads or copies, but as a third node it lets the cluster survive the loss of "
+            "any one. `ariacluster node drain --undo` lasts until its next start."
+        ),
     ] = False
     machine: Annotated[
         Literal["auto", "server", "desktop", "laptop"],
@@ -222,7 +229,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def hf_cache_folder(self) -> Path | None:
         """The cache of Hugging Face in which this node links its models; None if it doesn't."""
-        if self.hf_cache in ("", "off") or self.witness:
+        if self.hf_cache in ("", "off"):
             return None
         return usual_hf_cache() if self.hf_cache == "on" else Path(os.path.abspath(os.path.expanduser(self.hf_cache)))
 
@@ -342,7 +349,7 @@ def _find_error(settings: Settings, file: Path) -> tuple[str, str] | None:
         return "peer_port", "The API and Raft need different ports. Change port or peer_port."
     if not re.fullmatch(r"[\w.-]{1,63}", settings.cluster):
         return "cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores."
-    if not settings.witness and (reason := _unsafe_download_folder(settings, file)):
+    if reason := _unsafe_download_folder(settings, file):
         return "dir", reason
     if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
         return "hf_cache", "Use on, off, or a full path that starts with / or ~/."
@@ -432,7 +439,7 @@ def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
         raise ConfigError(f"Can't read {source}: {error.strerror}.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise ConfigError(f"{_capitalize(source)} is not valid TOML: {error}.") from None
-    values = {key: value for key, value in values.items() if key not in overridden}
+    values = {key: value for key, value in with_present_names(values).items() if key not in overridden}
     for key in values:
         _check_name(key, source)
     _convert(values, source)
@@ -467,12 +474,20 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
         name = variable.removeprefix(ENVIRONMENT)
         if name == variable or name in NOT_SETTINGS:
             continue
-        key = name.lower()
+        key = FORMER_NAMES.get(name.lower(), name.lower())
+        if key in given and name.lower() in FORMER_NAMES:
+            continue
         source = f"the environment variable {variable}"
         _check_name(key, source)
         given[key] = Given(_parse_text(key, text, source), source)
         _convert({key: given[key].value}, source)
     return given
+
+
+def with_present_names(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings without `FORMER_NAMES`. If a setting is given under both names, the present one counts."""
+    former = {FORMER_NAMES[key]: value for key, value in values.items() if key in FORMER_NAMES}
+    return former | {key: value for key, value in values.items() if key not in FORMER_NAMES}
 
 
 def _parse_text(key: str, text: str, source: str) -> Any:

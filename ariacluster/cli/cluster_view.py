@@ -114,7 +114,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("draining", Text(plain(drain_sentence(node)), style="yellow")),
         *(("", Text(plain(warning), style="yellow")) for warning in drain_warnings(node)),
         ("problem", Text(plain(node.problem), style="red")),
-        ("role", Text((f"{LEADER} leader" if node.role == "leader" else _role(node)) + _witness(node))),
+        ("role", Text(f"{LEADER} leader" if node.role == "leader" else _role(node))),
         ("address", Text(plain(host_port(node.address, node.port)))),
         ("slots", _slots(node)),
         ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
@@ -267,7 +267,7 @@ def node_problem_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
 
 def drain_sentence(node: NodeResource) -> str:
     """Return the progress of draining a node; empty if it is not draining."""
-    if node.drain_until is None:
+    if node.drain_until is None or node.stays_drained:
         return ""
     offline = node.status == "offline"
     if not node.tasks_left:
@@ -288,7 +288,7 @@ def drain_sentence(node: NodeResource) -> str:
 
 def drain_warnings(node: NodeResource) -> list[str]:
     """Return what speaks against switching off a node that is draining, and what to do about it."""
-    if node.drain_until is None or node.status == "offline":
+    if node.drain_until is None or node.stays_drained or node.status == "offline":
         return []
     advice = ["To keep a download within reach: ariacluster task move ID --to NODE"] if node.only_copies else []
     return [*map(to_text, node.stop_warnings), *advice]
@@ -343,10 +343,6 @@ def _disk(node: NodeResource) -> Text:
 
 def _role(node: NodeResource) -> str:
     return {"leader": "leader", "voter": "can lead"}.get(node.role, "member")
-
-
-def _witness(node: NodeResource) -> str:
-    return " (witness: votes, doesn't download)" if node.witness else ""
 
 
 def _accepts_tasks(node: NodeResource) -> bool:

@@ -18,7 +18,7 @@ SECTIONS: dict[str, dict[str, str | None]] = {
         "join": "HOST[:PORT]",
         "mdns": None,
         "machine": "KIND",
-        "witness": None,
+        "drained": None,
         "node_timeout": "SECONDS",
         "forget_after": "SECONDS",
     },
@@ -75,7 +75,7 @@ def with_node_options(*, shown: Collection[str] = node_settings.FIELDS) -> Calla
 
 def given_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Return the settings that the command line has set."""
-    given = {name: value for name, value in options.items() if value is not None}
+    given = node_settings.with_present_names({name: value for name, value in options.items() if value is not None})
     return given | {"tags": node_settings.parse_tags(given["tags"])} if "tags" in given else given
 
 
@@ -106,5 +106,10 @@ def _parameters(shown: Collection[str]) -> Iterator[inspect.Parameter]:
                 hidden=name not in shown,
                 rich_help_panel=title,
             )
-            annotation = Annotated[kind | None, option]
-            yield inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=annotation)
+            yield _parameter(name, Annotated[kind | None, option])
+    for name in node_settings.FORMER_NAMES:
+        yield _parameter(name, Annotated[bool | None, typer.Option(hidden=True)])
+
+
+def _parameter(name: str, annotation: Any) -> inspect.Parameter:
+    return inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=annotation)

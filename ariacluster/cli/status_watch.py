@@ -122,7 +122,6 @@ _COLUMNS = [
     Column("UP", right=True, priority=3),
     Column("DISK FREE", right=True, priority=4),
     Column("CPU", right=True, priority=2),
-    Column("", priority=1),
 ]
 
 NODE_SPARKLINE_WIDTH = 16
@@ -199,7 +198,6 @@ def _nodes(state: DashboardState, width: int) -> list[Text]:
                 Cell(units.format_speed(node.upload_speed), "cyan"),
                 Cell(units.format_size(node.disk_free) if online and node.disk_total else ""),
                 Cell(units.format_percent(node.cpu_usage) if online else ""),
-                Cell("witness" if node.witness else "", "dim"),
             ]
         )
     return table(_COLUMNS, lines, width)

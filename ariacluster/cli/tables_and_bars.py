@@ -169,6 +169,7 @@ NODE_ICONS = {
     "online": Icon("●", "green"),
     "busy": Icon("●", "yellow"),
     "draining": Icon("◐", "yellow"),
+    "drained": Icon("◐", "bright_black"),
     "offline": Icon("○", "red"),
     "asleep": Icon("☾", "bright_black"),
     "stopped": Icon("○", "bright_black"),

@@ -43,7 +43,7 @@ async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to")
     own = [
         node
         for node in await client.nodes()
-        if not node.witness and is_this_machine(node.address)
+        if is_this_machine(node.address)
         if node.status != "offline" or node.name == socket.gethostname()
     ]
     own = [node for node in own if node.status != "offline"] or own

@@ -54,3 +54,13 @@ class Kind(StrEnum):
     PASSWORD_CHANGED = "password_changed"
     TOKEN_CREATED = "token_created"
     TOKEN_REVOKED = "token_revoked"
+
+
+def shown_kind(kind: str) -> str:
+    """Return a kind as users read it: `download_failed` for `task_failed`."""
+    return f"download_{kind.removeprefix('task_')}" if kind.startswith("task_") else kind
+
+
+def api_kind(typed: str) -> str:
+    """Reverse `shown_kind`. A kind in the API's spelling stays as it is."""
+    return f"task_{typed.removeprefix('download_')}" if typed.startswith("download_") else typed

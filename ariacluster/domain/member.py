@@ -43,6 +43,9 @@ DEFAULT_SLOTS = 5
 DEFAULT_NODE_TIMEOUT_S = 20.0
 DEFAULT_FORGET_AFTER_S = 604_800.0
 
+DRAINED_AT_START = 0
+"""The `drain_until` of a node that its own setting `drained` has drained."""
+
 
 MachineKind = Literal["server", "desktop", "laptop"]
 """A server is always on. A desktop sleeps. A laptop sleeps and visits other networks."""
@@ -61,7 +64,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A node as recorded in the cluster. The id never changes; name, addresses and the rest may.
 
     `address:port` is its API, `raft_address` (`host:port`) its Raft port. `slots`: from its own configuration;
-    `ClusterSettings.slots_of` returns the effective number. `witness`: it votes but downloads nothing.
+    `ClusterSettings.slots_of` returns the effective number.
     `command_version`: newest command version that it understands (`COMMAND_VERSION`). `ui_port`: port of its
     web app, 0 if it has none. `download_folder`: where it saves finished files, as an absolute path.
     `folder_marker`: the id in that folder's marker. `folder_away`: it has missed the marker for `node_timeout`.
@@ -80,6 +83,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     tags: dict[str, str] = {}
     version: str = ""
     witness: bool = False
+    """Only in old logs and snapshots. Such a node is read as one that was started drained."""
     command_version: int = 1
     joined_at: int = 0
     lost_since: int = 0
@@ -112,6 +116,16 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """These two are its own settings, in seconds. They apply while it leads, unless the cluster sets them."""
     hf_cache: str = ""
     """The cache of Hugging Face in which it links its models, or empty."""
+
+    def __post_init__(self) -> None:
+        if self.witness:
+            msgspec.structs.force_setattr(self, "witness", False)
+            msgspec.structs.force_setattr(self, "drain_until", DRAINED_AT_START)
+
+    @property
+    def is_drained_at_start(self) -> bool:
+        """Whether it is drained for good, not because somebody is about to switch it off."""
+        return self.drain_until == DRAINED_AT_START
 
     @property
     def sleeps(self) -> bool:
@@ -186,7 +200,7 @@ class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
     aliases: tuple[str, ...] = ()
     tags: dict[str, str] = {}
     folder: str = ""
-    """The id of its download folder. A witness has none."""
+    """The id of its download folder."""
     removed_at: int = 0
     """In ms since the epoch."""
     deliver_to: str | None = None
@@ -199,8 +213,8 @@ class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
             id=member.id,
             name=member.name,
             aliases=member.aliases,
-            tags={} if member.witness else member.tags,
-            folder="" if member.witness else member.folder,
+            tags=member.tags,
+            folder=member.folder,
             removed_at=removed_at,
         )
 

@@ -199,8 +199,6 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     def slots_of(self, member: Member) -> int:
         """Return how many tasks the member runs at a time: its own limit if users set one, else the cluster's, else its
         configuration. The default grows to `max_downloads`, so that this number is reached whichever nodes are online."""
-        if member.witness:
-            return member.slots
         if (chosen := self.slots if member.limits.slots is None else member.limits.slots) is not None:
             return chosen
         return (

@@ -515,6 +515,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     `machine`: `server` if it is always on, else `desktop` or `laptop`. `offline_reason`: `asleep` or `stopped` if it is
     offline and that is normal, else empty. `node_timeout`, `forget_after`: the seconds that apply while it is the leader.
 
+    `witness`: it was started with the setting `drained`, and is still drained.
+
     Before you switch it off: `needed_for_majority` means that the others would have no leader even after a normal stop.
     `only_copies` is null if there are none. Lists of nodes have these two only for nodes that are draining.
     """
@@ -539,7 +541,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     aria2_version: str
     problem: str
     last_seen: datetime | None
-    witness: bool = False
+    drained_at_start: bool = msgspec.field(default=False, name="witness")
+    """Whether its own setting `drained` has drained it."""
     download_limit: int = 0
     upload_limit: int = 0
     drain_until: datetime | None = None
@@ -563,8 +566,15 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """Its former names and ids, which still mean this node in `deliver_to` and `node`."""
 
     @property
+    def stays_drained(self) -> bool:
+        """Whether it is empty because its settings say so. Nobody waits for that, and it needs no warning."""
+        return self.drained_at_start and not self.tasks_left
+
+    @property
     def shown_status(self) -> str:
         """`status` for people, who read `asleep` or `stopped` instead of `offline` if that is the reason."""
+        if self.status == "draining" and self.stays_drained:
+            return "drained"
         return self.offline_reason or self.status
 
     @property

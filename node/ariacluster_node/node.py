@@ -14,7 +14,7 @@ from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
-from ariacluster.domain.member import Member, host_port
+from ariacluster.domain.member import DRAINED_AT_START, Member, host_port
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE, Settings
 from ariacluster.protocol.allowed_networks import Admission, is_this_machine, listens_on_loopback
@@ -24,8 +24,7 @@ from ariacluster_node import terminal_messages
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.aria2.command_line import Aria2Flags
-from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
-from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
@@ -141,8 +140,6 @@ class Node:
         self._storage = LocalDownloadStorage(settings.download_folder, self._node_id, settings.data_folder, self._name)
         self._cleanup.callback(self._storage.close)
         self._storage.files.account.ledger = SharedLedger(local_nodes.runtime_folder() / "reserved")
-        if settings.witness:
-            return
         # A node whose disk is full or not mounted starts anyway: it reports the problem and works once that is over.
         problem = await self._storage.problem()
         if problem and not problem.startswith(FOLDER_FULL) and not await self._storage.is_missing():
@@ -207,17 +204,14 @@ class Node:
         )
         self._cleanup.push_async_callback(self._network.close)
         self._balancer = UplinkBalancer()
-        self._downloader: Downloader = NoDownloader()
-        if not settings.witness:
-            flags = Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht)
-            self._downloader = Aria2Downloader(
-                settings.data_folder,
-                self._network,
-                flags=flags,
-                aria2c=settings.aria2c_path,
-                clock=self._clock,
-                balancer=self._balancer,
-            )
+        self._downloader = Aria2Downloader(
+            settings.data_folder,
+            self._network,
+            flags=Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht),
+            aria2c=settings.aria2c_path,
+            clock=self._clock,
+            balancer=self._balancer,
+        )
         await self._downloader.start()
         self._cleanup.push_async_callback(self._downloader.stop)
 
@@ -254,12 +248,12 @@ class Node:
             address=address,
             port=settings.port,
             raft_address=host_port(address, settings.consensus_port),
-            slots=0 if settings.witness else settings.slots,
+            slots=settings.slots,
             node_timeout=settings.node_timeout,
             forget_after=settings.forget_after,
             tags=settings.tags,
             version=__version__,
-            witness=settings.witness,
+            drain_until=DRAINED_AT_START if settings.drained else None,
             has_password=bool(settings.password),
             machine=self._detect_kind() if settings.machine == "auto" else settings.machine,
             booted_at=self._booted_at,
@@ -268,7 +262,7 @@ class Node:
             https_url=self._https_url(address) if settings.tls_files else "",
             folder_marker=self._storage.files.folder,
             # A path may have bytes that are not UTF-8, which the log can't store.
-            download_folder="" if settings.witness else os.fsencode(settings.download_folder).decode(errors="replace"),
+            download_folder=os.fsencode(settings.download_folder).decode(errors="replace"),
             hf_cache=os.fsencode(settings.hf_cache_folder or "").decode(errors="replace"),
         )
 
@@ -416,8 +410,6 @@ class Node:
         await wait_for_room(consensus.start)
         self._wiring.replica.attach(consensus)
         try:
-            if self._settings.witness:
-                self._wiring.worker.problem = ""  # its worker never runs, and would report that it is starting
             services = [*self._wiring.cluster_services(), self._register]
             async with lifecycle.background_tasks(*map(lifecycle.keep_running, services)):
                 return await self._wait_for_merge()

@@ -218,11 +218,7 @@ class Wiring:
         ]
         if self.settings.password:
             services.append(self._keep_locked)
-        return (
-            services
-            if self.settings.witness
-            else [*services, self.worker.run, self.group_downloads.run, self.copy_keeper.run]
-        )
+        return [*services, self.worker.run, self.group_downloads.run, self.copy_keeper.run]
 
     async def _keep_locked(self) -> None:
         await self.services.lock.keep_locked(self.settings.password)
@@ -384,7 +380,7 @@ class Wiring:
             self.local_node,
             self.worker,
             self.group_downloads,
-            adapters.create_machine(settings.data_folder if settings.witness else settings.download_folder),
+            adapters.create_machine(settings.download_folder),
             adapters.peer_client,
             clock,
             self.copy_keeper,
@@ -401,7 +397,7 @@ class Wiring:
         local_node, node_status, peer_client = self.local_node, self.node_status, adapters.peer_client
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
-        localhost_links = None if self.settings.allow_local or self.settings.witness else self.localhost_links
+        localhost_links = None if self.settings.allow_local else self.localhost_links
         self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, localhost_links)
         self.attention = attention = AttentionIndex(replica, node_status, clock)
         self.cluster_status = ClusterStatus(
@@ -512,9 +508,7 @@ class Wiring:
             FilesKind.RUNNING: self.task_files.running_source,
             FilesKind.PARTIAL: self.handoff_source.source,
         }
-        self.transfer_server = TransferServer(
-            replica, self.bandwidth, {} if self.settings.witness else sources, self.copy_keeper.pass_on
-        )
+        self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.copy_keeper.pass_on)
 
     def _create_mirror(self, localhost_links: LocalhostLinks | None) -> None:
         """Create the services that answer the clients of Hugging Face."""

@@ -313,9 +313,9 @@ async def test_examples_of_the_reference(home: Home) -> None:
         await shell.run("source .venv/bin/activate")
     node.enter("ariacluster up --tag desk=yes")
     await node.shows("is ready")
-    witness = await home.terminal(home.nas)  # of two nodes, only one has a vote and can lead
-    witness.enter(".venv/bin/ariacluster up --witness --name witness --data witness --port 9000 --no-ui")
-    await witness.shows("is ready")
+    third = await home.terminal(home.nas)  # of two nodes, only one has a vote and can lead
+    third.enter(".venv/bin/ariacluster up --drained --name third --data third --dir third-files --port 9000 --no-ui")
+    await third.shows("is ready")
     await terminal.run("mkdir -p Videos .config/fish/completions")
     await terminal.run("echo https://example.org/a.iso > list.txt; echo https://example.org/b.iso > links.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE

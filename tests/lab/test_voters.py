@@ -111,26 +111,25 @@ async def has_one_voter(host: Host) -> bool:
     return bool((await host.status())["cluster"]["voters"] == 1)
 
 
-async def test_two_machines_and_a_witness_survive_the_loss_of_any_one() -> None:
-    """The witness votes, needs no aria2c, and downloads nothing."""
+async def test_two_machines_and_a_drained_third_survive_the_loss_of_any_one() -> None:
+    """The drained node votes, and downloads nothing."""
     async with Lab(hosts=3) as lab:
-        one, other, witness = lab.hosts
+        one, other, drained = lab.hosts
         await asyncio.gather(
             one.start("--node-timeout", "4"),
             other.start("--node-timeout", "4"),
-            witness.start("--witness", "--node-timeout", "4"),
+            drained.start("--drained", "--node-timeout", "4"),
         )
         await lab.alive()
         await lab.one_cluster(within=15)
         await voting(lab, 3)
         for number in range(4):
-            assert await download(lab, witness, f"file{number}") != witness.name
-        [shown] = [node for node in await one.get("/nodes") if node["name"] == witness.name]
-        assert (shown["witness"], shown["total_slots"], shown["problem"], shown["aria2_version"]) == (True, 0, "", "")
-        assert "aria2c" not in (await witness.exec("ps", "-e", "-o", "comm")).output
+            assert await download(lab, drained, f"file{number}") != drained.name
+        [shown] = [node for node in await one.get("/nodes") if node["name"] == drained.name]
+        assert (shown["status"], shown["problem"], (await one.status())["problems"]) == ("draining", "", [])
         await one.kill()
-        assert await download(lab, witness, "after") == other.name
+        assert await download(lab, drained, "after") == other.name
         assert (await other.status())["cluster"]["voters"] == 3, "a crash doesn't change the voters"
-        assert await witness.stop() == 0
+        assert await drained.stop() == 0
         await has_only_vote(lab, other)
         await accepts_changes(other)

@@ -119,7 +119,7 @@ class Situation:
         """Independent implementation of `Candidate.is_available`, or of `accepts` if a task is given."""
         view = self.views[node]
         report, member = view.report, view.member
-        if not view.online or self.lost(node) or report is None or member.witness or member.drain_until is not None:
+        if not view.online or self.lost(node) or report is None or member.drain_until is not None:
             return False
         if report.problem or report.evacuate or report.disk_free < self.state.settings.min_free or self.slots(node) < 1:
             return False
@@ -145,7 +145,7 @@ class Situation:
 
     def slots(self, node: str) -> int:
         member, policy = self.views[node].member, self.state.settings
-        chosen = [slots for slots in (member.limits.slots, policy.slots) if slots is not None and not member.witness]
+        chosen = [slots for slots in (member.limits.slots, policy.slots) if slots is not None]
         return [*chosen, member.slots][0]
 
     def suits(self, node: str, task: Task) -> bool:
@@ -228,7 +228,7 @@ class Situation:
         if isinstance(one, StopSeeding):
             assert task.seeder is not None
             view = self.views.get(task.seeder)
-            assert not view or self.lost(task.seeder) or view.member.witness or view.member.folder_away, "it can seed"
+            assert not view or self.lost(task.seeder) or view.member.folder_away, "it can seed"
             return
         if isinstance(one, Release):
             self._judge_release(task)

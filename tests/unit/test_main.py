@@ -38,7 +38,7 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "mdns": (["--no-mdns"], False),
     "tags": (["--tag", "place=attic", "--tag", "disk=ssd"], {"place": "attic", "disk": "ssd"}),
     "slots": (["--slots", "8"], 8),
-    "witness": (["--witness"], True),
+    "drained": (["--drained"], True),
     "machine": (["--machine", "laptop"], "laptop"),
     "forget_after": (["--forget-after", "3600"], 3600.0),
     "node_timeout": (["--node-timeout", "7.5"], 7.5),
@@ -87,7 +87,7 @@ def parameters() -> dict[str, Any]:
 
 def test_flags_match_the_settings_and_their_descriptions() -> None:
     flags = [name for name in node_settings.FIELDS if name not in node_settings.SECRET_CHARS]
-    assert set(parameters()) == {*flags, "config"}
+    assert set(parameters()) == {*flags, *node_settings.FORMER_NAMES, "config"}
     for name in flags:
         assert getattr(parameters()[name], "help", None) == node_settings.help_text(name)
 

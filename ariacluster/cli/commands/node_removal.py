@@ -91,7 +91,7 @@ async def _resolve_target(client: NodeClient, plan: RemovalResource, deliver_to:
     """Return the value of `--deliver-to` for the API. It is checked here, too, because a recovery can't be undone."""
     if deliver_to in (STAY, plan.node.name, plan.node.id):
         return plan.node.name if deliver_to else STAY
-    others = [node for node in await client.nodes() if node.id != plan.node.id and not node.witness]
+    others = [node for node in await client.nodes() if node.id != plan.node.id]
     if deliver_to == HERE:
         here = await node_on_this_machine(client)
         deliver_to = next((node.name for node in others if node.id == here and node.name in plan.targets), here)

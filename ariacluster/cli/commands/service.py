@@ -110,8 +110,7 @@ async def install(
         raise StartFailed(f"Can't write {error.filename or 'the files of the service'}: {error.strerror}.") from None
     _start(service)
     say("The node is running.")
-    if not settings.witness:
-        say(f"Downloads: {settings.download_folder}")
+    say(f"Downloads: {settings.download_folder}")
     if settings.hf_cache_folder:
         say(f"Hugging Face cache: {settings.hf_cache_folder}")
     say(f"Settings: {service.settings_file}")

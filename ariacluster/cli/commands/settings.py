@@ -186,7 +186,7 @@ def _unknown_setting(key: str, hint: str) -> typer.BadParameter:
 def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
     """Return the values that apply while the cluster has none, by the name of the node that they come from."""
     if key == "slots":
-        return {node.name: node.total_slots for node in nodes if not node.witness}
+        return {node.name: node.total_slots for node in nodes}
     if key in ("node_timeout", "forget_after"):
         return {node.name: getattr(node, key) for node in [one for one in nodes if one.role == "leader"] or nodes}
     return {}

@@ -53,7 +53,7 @@ async def set_seeding(request: web.Request) -> web.Response:
 def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
     me, state = services.local_node.member, services.replica.state
     settings, https = state.settings, urlsplit(me.https_url)
-    members = sorted((one for one in state.members.values() if not one.witness), key=lambda one: one.name)
+    members = sorted(state.members.values(), key=lambda member: member.name)
     delivered = {one.folder for one in targets(settings.deliver_to, members)}
     folders = delivered or {one.folder for one in members}
     # Nodes may have mounted a shared folder at different paths.

@@ -1,4 +1,4 @@
-"""The `Downloader` that controls aria2c, and a null implementation for witnesses."""
+"""The `Downloader` that controls aria2c."""
 
 import asyncio
 import contextlib
@@ -629,46 +629,3 @@ def _unless_refused(answer: Any) -> Any:
     if isinstance(answer, Refused):
         raise Unavailable("engine.list_refused", reason=answer.message)
     return answer
-
-
-class NoDownloader:
-    """Null implementation of `Downloader`, for witnesses."""
-
-    version = ""
-    crash_count = exit_count = 0
-
-    async def start(self) -> None:
-        """Nothing to start."""
-
-    async def stop(self) -> None:
-        """Nothing to stop."""
-
-    async def add_all(self, jobs: Sequence[Job]) -> list[AriaClusterError | None]:
-        return [Unavailable("engine.witness") for _ in jobs]
-
-    async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        return [None for _ in gids]
-
-    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
-        """There are no downloads."""
-
-    async def reorder(self, gids: Sequence[str]) -> None:
-        """There is no queue."""
-
-    async def poll(self) -> dict[str, Download]:
-        return {}
-
-    async def detail(self, gid: str) -> None:
-        """There are no downloads."""
-
-    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        raise Unavailable("engine.witness")
-
-    async def set_limits(self, limits: Aria2Limits) -> None:
-        """There is nothing to limit."""
-
-    def totals(self) -> Aria2Totals:
-        return Aria2Totals()
-
-    def on_change(self, callback: Callable[[], None]) -> None:
-        """Nothing ever changes."""

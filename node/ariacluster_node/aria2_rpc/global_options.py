@@ -49,7 +49,7 @@ class GlobalOptions:
     def _limits(self) -> dict[str, str]:
         """Return the limits of the cluster, or else the sums over its nodes."""
         settings = self._replica.state.settings
-        nodes = [member for member in self._replica.state.members.values() if not member.witness]
+        nodes = self._replica.state.members.values()
         downloads = [node.limits.download_limit for node in nodes]
         uploads = [node.limits.upload_limit for node in nodes]
         return {

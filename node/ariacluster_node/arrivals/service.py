@@ -98,7 +98,7 @@ class Arrivals:
         """Whole tasks, because a client may remove one as soon as it is completed."""
         self._must_scan = True
         self._changed, self._queued = WakeEvent(), WakeEvent()
-        self._is_enabled = bool(settings.on_arrival) and not settings.witness
+        self._is_enabled = bool(settings.on_arrival)
         if self._is_enabled:
             replica.watch(self._on_applied)
 

@@ -10,13 +10,13 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
-from ariacluster.domain.member import MachineKind, Member, host_port
+from ariacluster.domain.member import DRAINED_AT_START, MachineKind, Member, host_port
 from ariacluster_node.cluster.cluster_choice import joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.member_addresses import MemberAddresses
 from ariacluster_node.raft.interface import ConsensusStatus
-from ariacluster_node.state.commands import Register, SetLock
+from ariacluster_node.state.commands import Drain, Register, SetLock, Undrain
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.access import Access, Lock
@@ -191,9 +191,11 @@ class LocalNode:
                 last_reason = self._log_once(last_reason, reason)
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)
-        while not self._is_registered():
+        while not self._is_registered() or self._drain_at_start():
             try:
-                if self.access.lock and not self._replica.committed.members:
+                if command := self._drain_at_start():
+                    await self._replica.change(command)
+                elif self.access.lock and not self._replica.committed.members:
                     # One entry, so that the state of a cluster that starts locked is never open.
                     await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
                 else:
@@ -216,6 +218,13 @@ class LocalNode:
         others = [one for one in members.values() if one.id != me and not one.sleeps]
         available = 1 + sum(not (one.lost_since or one.vote_released) for one in others)
         return status.voters != (me,) and len(status.voters) < 3 <= available
+
+    def _drain_at_start(self) -> Drain | Undrain | None:
+        """Return the command that applies the setting `drained`, if one is needed. Once the node runs, its users decide."""
+        known = self._replica.committed.members.get(self.member.id)
+        if known is None or known.is_drained_at_start == self.member.is_drained_at_start:
+            return None
+        return Drain(known.id, DRAINED_AT_START) if self.member.is_drained_at_start else Undrain(known.id)
 
     def _is_registered(self) -> bool:
         known = self._replica.committed.members.get(self.member.id)

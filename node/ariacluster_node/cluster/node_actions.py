@@ -60,8 +60,6 @@ class NodeActions:
     async def drain(self, name_or_id: str, finish_within: float) -> Member:
         """Assign no new tasks to a node, and move those that it doesn't finish within this many seconds."""
         member = self.find(name_or_id)
-        if member.witness:
-            raise Conflict("node_error.witness_drain", node=member.name)
         await self._replica.change(Drain(member.id, self._clock.now() + round(finish_within * 1000)))
         return member
 
@@ -75,8 +73,6 @@ class NodeActions:
     async def set_limits(self, name_or_id: str, patch: NodePatch) -> Member:
         """Change the limits of a node. Fields missing in the patch stay as they are."""
         member = self.find(name_or_id)
-        if member.witness:
-            raise Conflict("node_error.witness_limits", node=member.name)
         given = {name: getattr(patch, name) for name in patch.__struct_fields__}
         changes = {name: value for name, value in given.items() if value is not msgspec.UNSET}
 

@@ -127,7 +127,7 @@ class NodeRemoval:
         """Return the names of the members that store files, or their ids if they share a name."""
         names = [member.name for member in members]
         ordered = sorted(members, key=lambda member: (member.id != self._replica.node_id, member.name))
-        return [member.name if names.count(member.name) == 1 else member.id for member in ordered if not member.witness]
+        return [member.name if names.count(member.name) == 1 else member.id for member in ordered]
 
     # -- remove ---------------------------------------------------------------------------------------------------
 
@@ -239,7 +239,7 @@ def _with_tasks(
     plan: RemovalResource, tasks: Iterable[Task], removed: RemovedMember, others: list[Member], redirection: Redirection
 ) -> RemovalResource:
     """Return the plan with its numbers about tasks. It reads all of them, so it runs in a thread."""
-    folders = {member.folder for member in others if not member.witness}
+    folders = {member.folder for member in others}
     takes_folder_along = bool(removed.folder) and removed.folder not in folders
     lost: list[Task] = []
     deliveries = pinned = short_of_copies = 0

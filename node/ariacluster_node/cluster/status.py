@@ -330,9 +330,7 @@ class ClusterStatus:
             if not view.online and view.member.absence == "offline" and view.member.id != self._replica.node_id
             if view.member.lost_since or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
         ]
-        workers = [member for member in gone if not member.witness]
-        problems = [self._with_removal_hint(self._offline_problem(workers), workers)] if workers else []
-        return problems + [message("cluster.offline_witness", node=member.name) for member in gone if member.witness]
+        return [self._with_removal_hint(self._offline_problem(gone), gone)] if gone else []
 
     def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
         """Add how to remove a dead node, once one has been offline for longer than a restart takes."""
@@ -405,7 +403,7 @@ class ClusterStatus:
         problems += [
             message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
             for node in online
-            if node.disk_total and node.disk_free < min_free and not node.problem and not node.witness
+            if node.disk_total and node.disk_free < min_free and not node.problem and not node.drained_at_start
         ]
         wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
         problems += [describe_error(node.name, ahead) for node in online if (ahead := wrong_clocks.get(node.id))]
@@ -441,7 +439,7 @@ class ClusterStatus:
             reported = ((state.tasks.get(task_id), progress) for task_id, progress in view.report.tasks.items())
             stopped = sum(one.speed for task, one in reported if not (task and (task.assigned_to or task.result)))
             resource = msgspec.structs.replace(resource, download_speed=max(0, resource.download_speed - stopped))
-        if not (draining or before_stop):
+        if not before_stop and (not draining or resource.stays_drained):
             return resource
         is_needed = view.online and self._is_needed_for_majority(node)
         only_copies = self._only_copies.on(node, {one.member.id for one in self._node_status.views() if one.online})

@@ -125,7 +125,6 @@ class VoterChanges:
                     connected=follower is not None and follower.connected,
                     silent_for=follower.silent_for if follower else voter_selection.REPLACE_S,
                     steady_for=now - self._steady_since.get(node, now),
-                    witness=member is not None and member.witness,
                     vote_released=member is not None and member.vote_released,
                     machine=member.machine if member else "server",
                     booted_at=member.booted_at if member else 0,

@@ -44,7 +44,6 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     connected: bool
     silent_for: float
     steady_for: float
-    witness: bool = False
     vote_released: bool = False
     machine: MachineKind = "server"
     booted_at: int = 0
@@ -148,7 +147,7 @@ def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
     """Return the node that is most likely to stay. If all are stopping, one of the voters has to keep its vote."""
 
     def rank(s: PeerStatus) -> tuple[int, ...]:
-        stays = (not s.member, not s.is_eligible, _ABSENCE[s.machine], s.witness, s.booted_at)
+        stays = (not s.member, not s.is_eligible, _ABSENCE[s.machine], s.booted_at)
         return (*stays, s.node != leader, not s.voter)
 
     voters = [s for s in nodes if s.node == leader or (s.voter and _is_reachable(s, leader))]
@@ -162,7 +161,7 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
 
     def rank(s: PeerStatus) -> tuple[int, ...]:
         absence = (s.silent_for >= REPLACE_S, has_surplus and not _is_reachable(s, leader), _ABSENCE[s.machine])
-        return (*absence, not s.voter, s.node != leader, not s.witness)
+        return (*absence, not s.voter, s.node != leader)
 
     voters = [s for s in nodes if s.voter and s.is_eligible]
     # Only three voters survive a failure, so don't wait when there can be three. A voter that stops can't wait either.

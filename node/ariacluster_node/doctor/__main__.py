@@ -54,7 +54,7 @@ app = program()
 
 
 @app.command("doctor", cls=CommandWithSections, epilog="Example: ariacluster doctor --dir /srv/downloads")
-@with_node_options(shown=("dir", "data", "cluster", "join", "mdns", "witness", "aria2c", "bind", "port", "peer_port"))
+@with_node_options(shown=("dir", "data", "cluster", "join", "mdns", "aria2c", "bind", "port", "peer_port"))
 def check(
     _context: typer.Context,
     config: ConfigOption = None,

@@ -159,13 +159,8 @@ class Doctor:
         return await self._inspect(multicast.CHECK, multicast.listen(self.settings.bind), MulticastResult())
 
     async def _check_worker(self, data_task: Awaitable[DataFolderInfo]) -> list[Finding]:
-        """Check what only a node that downloads needs."""
+        """Check the download folder and aria2."""
         settings = self.settings
-        if settings.witness:
-            return [
-                skipped(check, "Skipped: a witness downloads nothing.")
-                for check in (this_machine.DOWNLOADS, this_machine.ARIA2)
-            ]
         downloads, aria2 = await asyncio.gather(
             self._inspect(
                 this_machine.DOWNLOADS,

@@ -177,7 +177,7 @@ class TaskFiles:
                     await (self.check_shared(folder) if is_own else self._peers.check_shared(node.api_address, folder))
 
         members = self._replica.state.members.values()
-        by_folder = {one.folder: one for one in members if not (one.lost_since or one.witness)}
+        by_folder = {member.folder: member for member in members if not member.lost_since}
         await asyncio.gather(*map(check, by_folder.values()))
         await self._replica.try_sync()
 

@@ -38,5 +38,5 @@ def holders_of(folders: Collection[str], nodes: Sequence[Candidate]) -> list[Can
     """Return a node for each of these folders. Nodes that haven't reported their disk are left out, and so are absent
     ones: a laptop that has left with a full disk must not block the others."""
     present = (node for node in nodes if node.view.online and node.view.report)
-    known = {node.view.member.folder: node for node in present if not node.view.member.witness}
+    known = {node.view.member.folder: node for node in present}
     return [known[folder] for folder in folders if folder in known]

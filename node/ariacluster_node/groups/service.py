@@ -356,14 +356,12 @@ class Groups:
         return sorted((group for group in groups if matches(group.spec)), key=lambda group: group.seq)
 
     def _default_target(self) -> str:
-        """Return this node, or the one with the most space if this one is a witness or draining."""
+        """Return this node, or the one with the most space if this one is drained."""
         me = self.replica.state.members.get(self.replica.node_id, self.local_node.member)
-        if not me.witness and me.drain_until is None:
+        if me.drain_until is None:
             return me.id
         nodes = decisions.candidates(self.replica.state, self.node_status.views())
-        if not (with_disk := [node for node in nodes if not node.view.member.witness]):
-            raise InvalidInput("node_error.witness_files", node=me.name, field="deliver_to")
-        return max(with_disk, key=lambda node: (node.view.online, node.view.member.drain_until is None, node.free)).id
+        return max(nodes, key=lambda node: (node.view.online, node.view.member.drain_until is None, node.free)).id
 
     async def _list(self, plan: Plan, request: GroupCreate) -> Listing:
         """Return the listing that the request names if it has all that the plan needs, else a new one."""

@@ -138,7 +138,7 @@ class Judge:
 
     def __init__(self, state: ClusterState, candidates: Sequence[Candidate], now: int) -> None:
         self._state = state
-        self._nodes = [candidate for candidate in candidates if not candidate.view.member.witness]
+        self._nodes = candidates
         self._folders = folders_of(state.members)
         self._now = now
 

@@ -188,7 +188,7 @@ class _Decision:
                 yield from (StopSeeding(one, self._state.tasks[one].attempt, reason) for one in sorted(task_ids))
 
     def _cannot_seed(self, node: str) -> bool:
-        if (view := self._views.get(node)) is None or view.member.witness:
+        if (view := self._views.get(node)) is None:
             return True
         if node in self._lost:
             return 0 < view.member.lost_since < self._now - 1000 * MAX_INTERRUPTION_S

@@ -205,8 +205,6 @@ def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
     member, report = view.member, view.report
     if not view.online or report is None:
         return message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
-    if member.witness:
-        return message("unavailable.witness", node=member.name)
     if member.drain_until is not None:
         return message("unavailable.draining", node=member.name)
     if settings.slots_of(member) < 1:

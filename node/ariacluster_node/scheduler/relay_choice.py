@@ -17,7 +17,7 @@ from ariacluster_node.system.status_report import NodeView
 
 def uses_relays(state: ClusterState) -> bool:
     """Return whether the cluster has several uplinks that may help each other."""
-    uplinks = {uplink_of(one) for one in state.members.values() if not one.witness}
+    uplinks = {uplink_of(member) for member in state.members.values()}
     return state.settings.relay and len(uplinks - {DEFAULT_UPLINK}) > 1
 
 

@@ -104,12 +104,11 @@ class SpeedShares:
         return Use(report.download_speed + report.relayed_speed, share, is_active)
 
     def _equal_share(self, limit: int) -> int:
-        workers = sum(not member.witness for member in self._replica.state.members.values())
-        return max(1, limit // max(1, workers))
+        return max(1, limit // max(1, len(self._replica.state.members)))
 
     def _divide(self, limit: int) -> None:
         """Nodes that don't report may still download with an equal share, until they are lost."""
-        views = [view for view in self._node_status.views() if not view.member.witness]
+        views = self._node_status.views()
         silent = sum(not view.online and not view.member.lost_since for view in views)
         uses = {
             view.member.id: self._use(view.report, self.share_of(view.member.id))

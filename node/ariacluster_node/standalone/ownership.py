@@ -110,7 +110,7 @@ def working_servers(members: Mapping[str, Member], me: Member, reach: Reach) -> 
     servers = [member for member in members.values() if not member.sleeps and member.id not in reach.lost_since]
     if me.sleeps or any(server.id != me.id and server.id not in reach.connected for server in servers):
         return []
-    return [server for server in servers if not server.witness and server.drain_until is None]
+    return [server for server in servers if server.drain_until is None]
 
 
 def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders) -> bool:

@@ -161,7 +161,7 @@ def node_resource(
         aria2_version=report.aria2_version if report else "",
         **text_fields("problem", report.problem if report else ""),
         last_seen=last_seen(view, now),
-        witness=member.witness,
+        drained_at_start=member.is_drained_at_start,
         node_timeout=settings.node_timeout or member.node_timeout,
         forget_after=settings.forget_after or member.forget_after,
         download_limit=member.limits.download_limit,

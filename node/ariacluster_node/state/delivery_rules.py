@@ -32,7 +32,7 @@ class Rule(NamedTuple):
 
 
 def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
-    """Return the nodes that should have the files. Witnesses store none."""
+    """Return the nodes that should have the files."""
     key, is_tag, value = (deliver_to or "").partition("=")
 
     def matches(member: Member) -> bool:
@@ -40,13 +40,11 @@ def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
             return member.tags.get(key) == value
         return deliver_to in (ALL, *member.references)
 
-    return [member for member in members if not member.witness and matches(member)]
+    return [member for member in members if matches(member)]
 
 
 def resolve_here(deliver_to: str | None, me: Member) -> str | None:
-    """Replace `here` by the id of this node, even if another node has that name. Raises `InvalidInput` on a witness."""
-    if deliver_to == HERE and me.witness:
-        raise InvalidInput("node_error.witness_files", node=me.name, field="deliver_to")
+    """Replace `here` by the id of this node, even if another node has that name."""
     return me.id if deliver_to == HERE else deliver_to
 
 
@@ -58,11 +56,8 @@ def check_target(deliver_to: str | None, members: Iterable[Member], field: str =
 
 def check_pin(node: str | None, members: Iterable[Member]) -> None:
     """Raise `InvalidInput` if a task that runs only on `node` would wait forever."""
-    named = [member for member in members if node in member.references] if node else []
-    if node and not named:
+    if node and not any(node in member.references for member in members):
         raise InvalidInput("node_error.unknown", node=node, field="node")
-    if named and all(member.witness for member in named):
-        raise InvalidInput("node_error.witness_files", node=named[0].name, field="node")
 
 
 @lru_cache(maxsize=1)  # needed for every new task with tags
@@ -102,8 +97,7 @@ class Redirection:
     """
 
     def __init__(self, members: Iterable[Member], removed_members: Collection[RemovedMember]) -> None:
-        members = list(members)
-        self._workers = sorted((member for member in members if not member.witness), key=lambda member: member.id)
+        self._workers = sorted(members, key=lambda member: member.id)
         self._by_reference: dict[str, RemovedMember] = {}
         self._by_folder: dict[str, RemovedMember] = {}
         for removed in removed_members:

@@ -49,8 +49,7 @@ Folders = Mapping[str, Folder]
 def folders_of(members: Mapping[str, Member]) -> Folders:
     folders: dict[str, Folder] = {}
     for member in sorted(members.values(), key=lambda member: (_obstacles(member), member.id)):
-        if not member.witness:
-            folders.setdefault(member.folder, Folder([])).members.append(member)
+        folders.setdefault(member.folder, Folder([])).members.append(member)
     return folders
 
 

@@ -135,7 +135,6 @@ class TaskActions:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")
-        _check_stores_files(target)
         folders = folders_of(self._replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
             raise Conflict("file_error.node_removed")
@@ -290,8 +289,3 @@ class TaskActions:
 
     def _candidates(self) -> list[placement.Candidate]:
         return decisions.candidates(self._replica.state, self._node_status.views())
-
-
-def _check_stores_files(node: Member) -> None:
-    if node.witness:
-        raise Conflict("file_error.witness", node=node.name)

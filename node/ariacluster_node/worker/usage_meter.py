@@ -103,8 +103,7 @@ class UsageMeter:
         used, resets_on = self._this_month()
         nodes: dict[str, list[str]] = {}
         for member in state.members.values():
-            if not member.witness:
-                nodes.setdefault(uplink_of(member), []).append(member.name)
+            nodes.setdefault(uplink_of(member), []).append(member.name)
         uplinks = [
             UplinkResource(name=name, nodes=sorted(names), used=used[name], cap=cap_of(state.settings.data_cap, name))
             for name, names in sorted(nodes.items())

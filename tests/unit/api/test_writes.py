@@ -10,10 +10,9 @@ import aiohttp
 import msgspec
 import pytest
 
-from ariacluster.domain.member import Member
 from ariacluster.domain.task import MAX_DOCUMENT, FailureKind
 from ariacluster_node.api.tasks import MAX_SUBMIT_BYTES
-from ariacluster_node.state.commands import Assign, Fail, Pause, Register, Start, Submit
+from ariacluster_node.state.commands import Assign, Fail, Pause, Start, Submit
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 from tests.support.servers import serving
 from tests.support.servers.torrent import bencode, padded
@@ -104,10 +103,6 @@ async def test_node_is_drained_and_takes_tasks_again(site: FakeSite, ask: ApiCli
     for wrong in (-1, "soon", 10**12):
         assert (await ask.refused("POST", "/nodes/n/drain", {"finish_within": wrong}))[:2] == (400, "finish_within")
     assert (await ask.refused("POST", "/nodes/x/drain", {}))[0] == 404
-    await site.commit(
-        Register(Member(id="w" * 8, name="w", address="w", port=1, raft_address="w:2", slots=0, witness=True))
-    )
-    assert (await ask.refused("POST", "/nodes/w/drain", {}))[0] == 409
 
 
 async def test_slots_and_limits_are_set(ask: ApiClient) -> None:

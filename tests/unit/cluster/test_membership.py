@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
-from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.member import DRAINED_AT_START, Member, NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
-from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
+from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Undrain, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
@@ -175,7 +175,7 @@ async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> No
     [leader] = await site.up("m")
     node = await joined(site, "a", leader.api_address)
     await node.local_node.register()
-    await leader.replica.propose([Drain(node.me.id, 0), SetNodeLimits(node.me.id, NodeLimits(slots=9))])
+    await leader.replica.propose([Drain(node.me.id, site.clock.now()), SetNodeLimits(node.me.id, NodeLimits(slots=9))])
     await site.settled()
     known = leader.replica.state.members[node.me.id]
     entries = len(leader.replica.state.recent_proposals)
@@ -184,6 +184,28 @@ async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> No
     await site.settled()
     assert leader.replica.state.members[node.me.id] == known
     assert len(leader.replica.state.recent_proposals) == entries, "nothing to register"
+
+
+@pytest.mark.parametrize(
+    ("setting", "before"), [(DRAINED_AT_START, None), (DRAINED_AT_START, 5), (None, DRAINED_AT_START)]
+)
+async def test_setting_drained_applies_at_each_start(site: FakeSite, setting: int | None, before: int | None) -> None:
+    [leader] = await site.up("m")
+    node = await joined(site, "a", leader.api_address)
+    local_node = node.local_node
+    local_node.member = msgspec.structs.replace(local_node.member, drain_until=setting)
+    change = Undrain(node.me.id) if before is None else Drain(node.me.id, before)
+    await site.commit(change)
+    await local_node.register()
+    await site.settled()
+    assert leader.replica.state.members[node.me.id].drain_until == setting
+
+
+def test_witness_of_an_old_log_is_read_as_drained() -> None:
+    old = {"id": "w", "name": "w", "address": "w", "port": 1, "raft_address": "w:2", "witness": True}
+    member = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=Member)
+    assert member.is_drained_at_start
+    assert msgspec.structs.replace(member, drain_until=None).drain_until is None
 
 
 async def test_log_is_recorded_before_registration(site: FakeSite) -> None:

@@ -165,16 +165,6 @@ async def test_simultaneous_changes_of_limits_are_all_kept(site: FakeSite, node:
     assert limits == NodeLimits(slots=3, download_limit=5, upload_limit=6)
 
 
-async def test_witness_has_no_tasks_and_limits(site: FakeSite, node: SiteNode) -> None:
-    await site.commit(
-        Register(Member(id="w" * 8, name="w", address="w", port=1, raft_address="w:2", slots=0, witness=True))
-    )
-    with pytest.raises(Conflict, match="witness"):
-        await node.node_actions.drain("w", 0)
-    with pytest.raises(Conflict, match="witness"):
-        await node.node_actions.set_limits("w", NodePatch(slots=3))
-
-
 async def test_limits_survive_restart(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     await site.commit(SetNodeLimits(other.me.id, NodeLimits(slots=7)), Register(other.me))

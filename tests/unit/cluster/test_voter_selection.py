@@ -19,10 +19,10 @@ def node(name: str, what: str = "") -> PeerStatus:
     """Return a stable learner, modified by the words in `what`.
 
     `voter`, `silent` (for `REPLACE_S`), `absent` (just now), `new` (not stable yet), `gone` (no longer a member),
-    `witness`, `resigned` (it has given up its vote), `desktop`, `laptop`, `old` (up for longer than the others).
+    `resigned` (it has given up its vote), `desktop`, `laptop`, `old` (up for longer than the others).
     """
     words = what.split()
-    assert set(words) <= {"voter", "silent", "absent", "new", "gone", "witness", "resigned", "desktop", "laptop", "old"}
+    assert set(words) <= {"voter", "silent", "absent", "new", "gone", "resigned", "desktop", "laptop", "old"}
     away = "silent" in words or "absent" in words
     return PeerStatus(
         node=name,
@@ -31,7 +31,6 @@ def node(name: str, what: str = "") -> PeerStatus:
         connected=not away,
         silent_for=REPLACE_S if "silent" in words else REACHABLE_S if away else 0.1,
         steady_for=0.0 if away else STABLE_S - 0.1 if "new" in words else STABLE_S,
-        witness="witness" in words,
         vote_released="resigned" in words,
         machine="laptop" if "laptop" in words else "desktop" if "desktop" in words else "server",
         booted_at=1 if "old" in words else 2,
@@ -108,14 +107,6 @@ def test_voter_count() -> None:
         ),
         ("one member is left of two", [L, node("a", "voter gone")], "remove a"),
         ("never the leader, whatever it is called", [L, A, B, C], "remove c"),
-        ("a witness before the others", [L, A, node("x"), node("y", "witness")], "promote y"),
-        ("a witness that is not steady yet", [L, A, node("x"), node("y", "witness new")], "promote x"),
-        ("of two witnesses the smallest", [L, node("z", "witness"), node("y", "witness")], "promote y"),
-        ("the witness stays", [L, A, B, node("z", "voter witness")], "remove b"),
-        ("the witness, when it alone is silent", [L, A, B, node("z", "voter witness silent")], "remove z"),
-        ("the witness, when it alone is absent", [L, A, B, node("z", "voter witness absent")], "remove z"),
-        ("only witnesses beside the leader", [L, *(node(n, "voter witness") for n in "xyz")], "remove z"),
-        ("a witness that is three of three", [L, A, node("z", "voter witness")], "nothing"),
         ("one of two has resigned", [L, node("a", "voter resigned")], "remove a"),
         ("one of two has resigned and gone", [L, node("a", "voter resigned silent")], "remove a"),
         ("one of three has resigned", [L, A, node("b", "voter resigned")], "remove a"),
@@ -148,7 +139,6 @@ def test_voter_count() -> None:
         ("a desktop beside a laptop", [node("l", "voter laptop"), node("x", "desktop")], "promote x"),
         ("a laptop beside a server", [L, node("x", "laptop old")], "nothing"),
         ("the server that has been up longer", [L, node("x", "old")], "promote x"),
-        ("a server before a witness", [node("l", "voter witness old"), node("x")], "promote x"),
         ("a laptop of three falls silent", [L, A, node("b", "voter laptop absent")], "remove b"),
         ("a laptop of four falls silent", [L, A, node("b", "laptop absent"), node("x", "new")], "promote x"),
         ("a server replaces a laptop", [L, A, node("b", "voter laptop"), node("x")], "promote x"),

@@ -46,7 +46,7 @@ SHARED = {"folder_marker": "a"}
     ],
 )
 def test_files_end_up_where_requested(wish: dict[str, Any], expected: str) -> None:
-    cluster = CopyCluster("abcdw", c=BIG, d=BIG, w={"witness": True})
+    cluster = CopyCluster("abcdw", c=BIG, d=BIG, w={"drain_until": 0})
     cluster.download(**wish)
     assert (cluster.settle(), cluster.task.state) == (expected, TaskState.COMPLETED)
 

@@ -45,7 +45,6 @@ def node(
     unsized: int | None = None,
     last_assignment: int = 0,
     drain_until: int | None = None,
-    witness: bool = False,
     evacuate: bool = False,
     policy: ClusterSettings = PLAIN,
 ) -> Candidate:
@@ -58,7 +57,6 @@ def node(
         slots=slots,
         tags=tags or {},
         drain_until=drain_until,
-        witness=witness,
     )
     report = StatusReport(
         node=id, disk_free=disk_free, problem=problem, cpu=cpu, peak_speed=speed, completion_rate=completion_rate,
@@ -167,7 +165,6 @@ GB = 10**9
         ("not the hardly larger one", task(), [node("a"), node("b", disk_free=10**11 + 1)], "a"),
         ("drained", task(), [node("a", drain_until=0), node("b", 1)], "b"),
         ("almost full", task(), [node("a", evacuate=True), node("b", 1)], "b"),
-        ("a witness", task(), [node("a", witness=True), node("b", 1)], "b"),
         ("too large", task(size=99 * GB), [node("a"), node("b", 1, disk_free=10**12)], "b"),
         ("too large for all", task(size=100 * GB), [node("a"), node("b")], None),
         ("it fits", task(size=95 * GB), [node("a")], "a"),

@@ -123,7 +123,6 @@ def test_slots_come_from_node_settings_unless_overridden() -> None:
     assert crew.state.settings.slots_of(crew.ann) == 9, "the cluster setting applies without an override"
     crew.commit(SetNodeLimits("a", NodeLimits(slots=3)))
     assert crew.state.settings.slots_of(crew.ann) == 3
-    assert crew.state.settings.slots_of(msgspec.structs.replace(BOB, witness=True, slots=0)) == 0
 
 
 def test_assignment_to_a_drained_node_is_accepted() -> None:

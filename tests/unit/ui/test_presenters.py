@@ -41,8 +41,8 @@ class TestSummary:
         assert summary["slots_total"] == sum(one.total_slots for one in cluster_status.nodes())
         assert summary["leader"]["name"] == "c"
 
-    def test_offline_nodes_and_witnesses_have_no_slots_and_disk_space(self, status: StatusResource) -> None:
-        alpha, beta, gamma = node("alpha"), node("beta", status="offline"), node("gamma", witness=True, total_slots=0)
+    def test_offline_nodes_have_no_slots_and_disk_space(self, status: StatusResource) -> None:
+        alpha, beta, gamma = node("alpha"), node("beta", status="offline"), node("gamma", total_slots=0, disk_free=0)
         summary = cluster.summary(status, {one.id: one for one in (alpha, beta, gamma)})
         assert summary["slots_total"] == alpha.total_slots
         assert summary["disk_free"] == alpha.disk_free

@@ -255,7 +255,7 @@ class TaskDialogs(TaskActions):
                 await self._finish(editing, t("task.done.edit", name=task.name))
 
         priorities = _priorities()
-        names = {node.id: node.name for node in self._layout.store.nodes.values() if not node.witness}
+        names = {node.id: node.name for node in self._layout.store.nodes.values()}
         pinned = names.get(task.node or "", task.node or "")
         nodes = {name: name for name in sorted(names.values()) if name != pinned} | {task.node or "": pinned}
         is_torrent = task.info_hash or task.url.endswith(".torrent")
@@ -285,7 +285,7 @@ class TaskDialogs(TaskActions):
                 patch = TaskPatch(copies=patch.copies)
             await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
 
-        names = {node.id: node.name for node in self._layout.store.nodes.values() if not node.witness}
+        names = {node.id: node.name for node in self._layout.store.nodes.values()}
         # A target only adds a keeper to a group. The previous one may have lost the group in a move.
         target = "" if task.group else task.deliver_to or ""
         copies = str(task.copies or "")
@@ -360,7 +360,7 @@ def _node_field(layout: Layout, *current: str | None, needs_slot: bool) -> Field
     nodes = [
         node
         for node in sorted(layout.store.nodes.values(), key=lambda node: node.name)
-        if node.status in ("online", "busy") and not node.witness and node.id not in current
+        if node.status in ("online", "busy") and node.id not in current
     ]
     if not nodes:
         layout.toast(t("task.move.none"), tone="error")

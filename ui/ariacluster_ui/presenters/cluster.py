@@ -30,9 +30,8 @@ JOIN_PROBLEMS = ("cluster.other", "join.")
 
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
-    """Slots and disk space are those of the online nodes that download."""
+    """Slots and disk space are those of the online nodes."""
     online = [node for node in nodes.values() if node.status != "offline"]
-    workers = [node for node in online if not node.witness]
     counts = status.tasks_by_status
     leader = status.cluster.leader
     return {
@@ -54,12 +53,12 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "tasks_by_status": counts,
         "needs_attention": status.needs_attention,
         "tasks_waiting": sum(counts.get(state, 0) for state in WAITING),
-        "slots_used": sum(min(node.used_slots, node.total_slots) for node in workers),
-        "slots_total": sum(node.total_slots for node in workers),
+        "slots_used": sum(min(node.used_slots, node.total_slots) for node in online),
+        "slots_total": sum(node.total_slots for node in online),
         "speed_limit": status.speed_limit,
         "slow_mode": status.slow_mode,
-        "disk_free": sum(node.disk_free for node in workers),
-        "disk_total": sum(node.disk_total for node in workers),
+        "disk_free": sum(node.disk_free for node in online),
+        "disk_total": sum(node.disk_total for node in online),
         "problems": problems(status, nodes),
     }
 

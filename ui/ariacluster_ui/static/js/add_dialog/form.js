@@ -106,8 +106,7 @@ export default {
   },
   computed: {
     nodes() {
-      const workers = Object.values(state.nodes).filter((node) => !node.witness);
-      return workers.sort((a, b) => a.name.localeCompare(b.name));
+      return Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name));
     },
     uploads() {
       return this.files.filter((file) => file.token);

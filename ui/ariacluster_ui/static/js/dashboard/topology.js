@@ -24,12 +24,11 @@ const SMALL_CLUSTERS = {
 
 function toneOf(node) {
   if (node.status === "offline") return isMissing(node) ? "var(--ac-error)" : "var(--ac-faint)";
-  return node.status === "draining" ? "var(--ac-warn)" : nodeColor(node.id);
+  return node.shown_status === "draining" ? "var(--ac-warn)" : nodeColor(node.id);
 }
 
 function detailOf(node, speed) {
   if (["offline", "draining"].includes(node.status)) return t(`status.${node.shown_status}`);
-  if (node.witness) return t("status.witness");
   return speed ? `↓ ${format.speed(speed)}` : t("status.idle");
 }
 

@@ -21,7 +21,7 @@ export default {
       const limit = (speed) => (speed ? format.speed(speed) : t("fact.unlimited"));
       return [
         { name: t("fact.address"), text: node.address, mono: true },
-        { name: t("fact.slots"), text: node.witness ? "—" : t("kpi.slots_used", { used: node.used, n: node.slots }) },
+        { name: t("fact.slots"), text: t("kpi.slots_used", { used: node.used, n: node.slots }) },
         { name: t("fact.down_limit"), text: limit(node.down_limit) },
         { name: t("fact.up_limit"), text: limit(node.up_limit) },
         { name: t("fact.peak"), text: node.peak || node.down ? format.speed(Math.max(node.peak, node.down)) : "—" },
@@ -31,7 +31,7 @@ export default {
       ];
     },
     draining() {
-      const { status, left, drain_until: until } = this.view;
+      const { shown_status: status, left, drain_until: until } = this.view;
       if (status !== "draining") return "";
       if (!left) return t(this.view.stop_warnings.length ? "node.drained_but" : "node.drained");
       const text = t("node.draining", { n: left });
@@ -54,12 +54,12 @@ export default {
     <span class="ac-letter-tile ac-large" :style="{background: view.fill}">{{ view.letter }}</span>
     <div class="ac-node-header-name"><span class="ac-tags"><span :class="'ac-pill ac-tone-' + view.pill.tone"><Icon :name="view.pill.icon"/>{{ view.pill.text }}</span><span v-for="tag in view.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
       <small class="ac-muted">{{ t('role.' + view.role) }}<template v-if="view.uptimeText"> · {{ view.uptimeText }}</template></small></div>
-    <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots v-if="!view.witness" :node="view"/></div>
+    <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots :node="view"/></div>
     <div class="ac-node-header-actions">
-      <a v-if="!view.witness" class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
+      <a class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
       <button v-if="view.status === 'draining'" type="button" class="ac-button" @click="run('undrain')"><Icon name="play"/>{{ t('node.undrain') }}</button>
-      <button v-else-if="!view.witness" type="button" class="ac-button" :disabled="view.offline" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
-      <button v-if="!view.witness" type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>
+      <button v-else type="button" class="ac-button" :disabled="view.offline" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
+      <button type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>
       <Menu :items="menu" :label="t('node.menu', {name: view.name})" @pick="run"/>
     </div>
   </div>

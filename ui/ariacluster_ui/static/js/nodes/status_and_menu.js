@@ -10,9 +10,9 @@ function statusPill(node) {
   if (node.status === "offline")
     return { tone: isMissing(node) ? "error" : "plain", icon: OFFLINE_ICONS[shown], text: t(`status.${shown}`) };
   if (node.problem) return { tone: "warn", icon: "triangle-alert", text: t("status.problem") };
-  if (node.status === "draining") return { tone: "warn", icon: "inbox", text: t("status.draining") };
+  if (shown === "draining") return { tone: "warn", icon: "inbox", text: t("status.draining") };
   if (node.leader) return { tone: "gold", icon: "crown", text: t("status.leader") };
-  if (node.witness) return { tone: "plain", icon: "eye", text: t("status.witness") };
+  if (shown === "drained") return { tone: "plain", icon: "inbox", text: t("status.drained") };
   const busy = node.status === "busy";
   return { tone: busy ? "accent" : "ok", icon: busy ? "zap" : "check", text: t(`status.${node.status}`) };
 }
@@ -22,13 +22,11 @@ export function nodeActions(node, ownPage) {
   const disabled = node.status === "offline";
   const items = [];
   if (!ownPage) items.push({ id: "open", icon: "arrow-right", text: t("node.open") });
-  if (!node.witness) {
-    if (node.status === "draining") items.push({ id: "undrain", icon: "play", text: t("node.undrain") });
-    else items.push({ id: "drain", icon: "inbox", text: t("node.drain"), disabled });
-    items.push({ id: "limits", icon: "sliders-horizontal", text: t("node.limits"), disabled });
-    if (node.role === "voter" && !node.leader)
-      items.push({ id: "make_leader", icon: "crown", text: t("node.make_leader"), disabled });
-  }
+  if (node.status === "draining") items.push({ id: "undrain", icon: "play", text: t("node.undrain") });
+  else items.push({ id: "drain", icon: "inbox", text: t("node.drain"), disabled });
+  items.push({ id: "limits", icon: "sliders-horizontal", text: t("node.limits"), disabled });
+  if (node.role === "voter" && !node.leader)
+    items.push({ id: "make_leader", icon: "crown", text: t("node.make_leader"), disabled });
   if (node.ui_port && !disabled)
     items.push({
       id: "web_app",

@@ -37,9 +37,7 @@ export const TaskToolbar = {
       return Object.fromEntries(Object.entries(this.tabs).map(count));
     },
     nodes() {
-      const names = Object.values(state.nodes)
-        .filter((node) => !node.witness)
-        .map((node) => node.name);
+      const names = Object.values(state.nodes).map((node) => node.name);
       return [...new Set(this.node ? [...names, this.node] : names)].sort((a, b) => a.localeCompare(b));
     },
     tags() {
