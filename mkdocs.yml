@@ -30,21 +30,20 @@ nav:
   - tutorial.md
   - Download:
       - web-ui.md
+      - downloads.md
       - copies.md
-      - models.md
       - folders.md
-      - torrents.md
-      - servers.md
+      - models.md
       - clients.md
-      - scheduling.md
       - limits.md
+      - monitoring.md
   - Run a cluster:
       - installation.md
       - security.md
       - clustering.md
       - replace-a-machine.md
-      - monitoring.md
       - troubleshooting.md
+      - known-problems.md
   - Reference:
       - cli.md
       - api.md
@@ -52,5 +51,4 @@ nav:
       - node-settings.md
       - task-states.md
       - aria2-options.md
-      - known-problems.md
       - benchmarks.md

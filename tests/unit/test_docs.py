@@ -18,7 +18,9 @@ FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "te
 FILES = [file.as_posix() for file in (*ROOT.iterdir(), *(file for folder in FOLDERS for file in folder.rglob("*")))]
 PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rglob("*.md"))]
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
-NOT_GUIDES = {*GENERATED, "README.md", "getting-started.md", "known-problems.md", "benchmarks.md"}
+HANDWRITTEN = sorted({page.name for page in DOCS.glob("*.md")} - {*GENERATED, "benchmarks.md"})
+GUIDES = [name for name in HANDWRITTEN if name not in ("README.md", "known-problems.md")]
+MAX_WORDS = 14_000
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -34,11 +36,24 @@ def test_generated_page_is_up_to_date(name: str) -> None:
     assert (DOCS / name).read_text("utf-8") == GENERATED[name](), "run scripts/docs"
 
 
-@pytest.mark.parametrize("name", sorted({page.name for page in DOCS.glob("*.md")} - NOT_GUIDES))
-def test_guide_begins_with_a_command_and_its_output(name: str) -> None:
-    text = (DOCS / name).read_text("utf-8")
-    example = EXAMPLE.search(text)
-    assert example and text[: example.start()].count("\n") <= 5
+@pytest.mark.parametrize("name", GUIDES)
+def test_guide_begins_with_one_sentence_then_a_command_and_its_whole_output(name: str) -> None:
+    _title, purpose, rest = (DOCS / name).read_text("utf-8").split("\n\n", 2)
+    assert re.fullmatch(r"[A-Z][^.!?]+\.", purpose)
+    example = EXAMPLE.match(rest)
+    assert example and "…" not in example[2]
+
+
+def test_guides_are_short() -> None:
+    assert sum(len((DOCS / name).read_text("utf-8").split()) for name in HANDWRITTEN) <= MAX_WORDS
+
+
+@pytest.mark.parametrize("name", HANDWRITTEN)
+def test_guide_says_download_folder_and_node(name: str) -> None:
+    text = re.sub(r"\]\(.*?\)|/tasks|/groups|Unix group", "", (DOCS / name).read_text("utf-8"))
+    assert re.findall(r"(?i)\b(?:task|job|group|member|worker|witness|keeper)(?:e?s)?\b", text) == []
+    if name != "clustering.md":
+        assert re.findall(r"(?i)\b(?:vote|voter|quorum|majority|leader)s?\b", text) == []
 
 
 @pytest.mark.parametrize("index", ["mkdocs.yml", "docs/README.md"])

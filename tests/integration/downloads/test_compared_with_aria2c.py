@@ -1,4 +1,4 @@
-"""Downloads that work with plain aria2c and must work on a node. docs/known-problems.md lists the exceptions."""
+"""Downloads that work with plain aria2c and must work on a node."""
 
 import asyncio
 import base64

@@ -72,7 +72,7 @@ In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a to
 | `checksum` | for example `sha-256=…` |
 | `headers`, `options` | HTTP headers; options of aria2 |
 | `priority` | `low`, `normal`, `high` or `urgent` |
-| `tags`, `prefer_tags`, `node` | [where it may run](scheduling.md#how-a-node-is-chosen) |
+| `tags`, `prefer_tags`, `node` | [where it may run](downloads.md#choose-when-and-where-it-runs) |
 | `deliver_to`, `copies` | [which nodes get the finished files](copies.md) |
 | `max_attempts`, `not_before`, `paused` | when to give up; earliest start (RFC 3339); wait until you resume it |
 | `force` | add it even if another task downloads the same file; otherwise you get an error with the id of that task |

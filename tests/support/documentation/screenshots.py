@@ -20,7 +20,6 @@ SIMULATED = {
     "downloads-light.png": "/downloads?sort=-speed",
     "download-light.png": "/downloads/{task}",
     "add-phone.png": "/downloads?add=1",
-    "statistics-light.png": "/statistics",
 }
 """The pictures of the simulated cluster, with their pages. The end of a name chooses the look."""
 

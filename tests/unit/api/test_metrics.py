@@ -1,5 +1,6 @@
 """Metrics, checked with Prometheus' own parsers, and readiness."""
 
+import re
 import socket
 from collections.abc import AsyncIterator, Iterable
 
@@ -83,11 +84,11 @@ async def test_metric_values(site: FakeSite, counters: Counters, url: str) -> No
 
 
 async def test_every_metric_has_help_text(url: str) -> None:
-    explained = (DOCS / "monitoring.md").read_text("utf-8")
     text = (await get(f"{url}/metrics"))[2]
-    names = {line.split()[2] for line in text.splitlines() if line.startswith("# TYPE")}
+    names = set(re.findall(r"^# TYPE (\w+)", text, re.MULTILINE))
     assert len(names) > 20
-    assert not [name for name in names if f"`{name}" not in explained]
+    assert set(re.findall(r"^# HELP (\w+) \w", text, re.MULTILINE)) == names
+    assert set(re.findall(r"ariacluster_\w+", (DOCS / "monitoring.md").read_text("utf-8"))) <= names
 
 
 async def test_openmetrics_format_is_supported(url: str) -> None:
