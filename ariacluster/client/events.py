@@ -21,6 +21,7 @@ from ariacluster.domain.errors import Unauthorized
 from ariacluster.messages import message
 from ariacluster.protocol import routes
 from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watch
+from ariacluster.timing import loop_time
 
 RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S = 0.5, 5.0
 """Seconds between attempts to connect; doubles after each round through all nodes, minus up to 50 % jitter."""
@@ -112,7 +113,7 @@ class EventStream:
                 await self._close_connection()
                 self._url_index += 1
                 # Only a lasting connection resets the delay: a node may accept and close at once.
-                if _now() - self._connected_at > MAX_RECONNECT_DELAY_S:
+                if loop_time() - self._connected_at > MAX_RECONNECT_DELAY_S:
                     self._attempts = 0
                 self._connected_at = float("inf")
                 if (reason := _reason(error)) == TOKEN_NEEDED or not self._is_disconnected:
@@ -172,7 +173,7 @@ class EventStream:
             return None  # sent by a newer version
         match frame:
             case Hello():
-                self._is_disconnected, self._connected_at = False, _now()
+                self._is_disconnected, self._connected_at = False, loop_time()
                 if not frame.resumed:
                     self.since = frame.seq
             case History():
@@ -200,10 +201,6 @@ async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Fram
                     raise Unauthorized(TOKEN_NEEDED)
         return Disconnected("auth.no_failover")
     return frame
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 def _reason(error: Exception) -> str:

@@ -35,6 +35,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.protocol import problems, routes
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
+from ariacluster.timing import Backoff, loop_time
 
 FIRST_RETRY_S = 0.1
 """Seconds before the first retry; doubles with each further one."""
@@ -48,7 +49,7 @@ class RetryBudget:
 
     def __init__(self, seconds: float) -> None:
         self._ends = time.monotonic() + seconds
-        self._delay = FIRST_RETRY_S
+        self._backoff = Backoff(FIRST_RETRY_S, MAX_RETRY_S)
         self.attempts = 0
 
     @property
@@ -61,8 +62,7 @@ class RetryBudget:
         import random  # only for retries: it loads OpenSSL's hash functions
 
         self.attempts += 1
-        delay = self._delay * random.uniform(0.5, 1.0)
-        self._delay = min(MAX_RETRY_S, self._delay * 2)
+        delay = self._backoff.next_delay() * random.uniform(0.5, 1.0)
         return delay if delay < self.left else None
 
 
@@ -279,7 +279,7 @@ class Transport:
             with suppress(AriaClusterError, ConnectFailed, h11.RemoteProtocolError, OSError):
                 async with self._open("GET", routes.STATUS, {}, None) as response:
                     if response.status == 200 and not timeout.expired():
-                        timeout.reschedule(asyncio.get_running_loop().time() + self.deadline)
+                        timeout.reschedule(loop_time() + self.deadline)
 
     @asynccontextmanager
     async def _open(

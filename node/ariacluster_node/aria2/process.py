@@ -16,6 +16,7 @@ import psutil
 import structlog
 
 from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster.timing import Backoff
 from ariacluster_node.aria2.binary import Program
 from ariacluster_node.aria2.command_line import Aria2Flags, command_line
 from ariacluster_node.aria2.rpc import DOWN, Refused, Rpc
@@ -293,22 +294,6 @@ class SupervisorTimings(msgspec.Struct, frozen=True, kw_only=True):
     """Time without downloads after which aria2c is stopped, to free its memory."""
 
 
-class Backoff:
-    """Restart delay that doubles until a run was stable."""
-
-    def __init__(self, timings: SupervisorTimings) -> None:
-        self._timings = timings
-        self._next = timings.first_delay
-
-    def after(self, uptime: float) -> float:
-        """Return the seconds to wait after a run of `uptime` seconds. A failed start has an uptime of 0."""
-        if uptime >= self._timings.stable_after:
-            self._next = self._timings.first_delay
-        delay = self._next
-        self._next = min(self._timings.max_delay, delay * 2)
-        return delay
-
-
 class Aria2Supervisor:
     """Owns aria2c. `launch` starts a new one; `on_start` is called with each one that runs, `on_exit` when it ended,
     with whether another program killed it."""
@@ -384,11 +369,15 @@ class Aria2Supervisor:
         self._aria2 = None
         log.info("aria2 stopped until the next download")
         await self._needed.wait()
-        await self._supervise(await self._restart(Backoff(self._timings), 0))
+        await self._supervise(await self._restart(self._new_backoff(), 0))
+
+    def _new_backoff(self) -> Backoff:
+        timings = self._timings
+        return Backoff(timings.first_delay, timings.max_delay, stable_after=timings.stable_after)
 
     async def _supervise(self, aria2: Aria2Process) -> None:
         clock = asyncio.get_running_loop().time
-        backoff = Backoff(self._timings)
+        backoff = self._new_backoff()
         while True:
             since = clock()
             reason = await self._watch(aria2)
@@ -396,7 +385,7 @@ class Aria2Supervisor:
             await aria2.end(gently=False)
             self._aria2 = None
             self._on_exit(was_killed)
-            delay = backoff.after(clock() - since)
+            delay = backoff.next_delay(clock() - since)
             log.warning("aria2 exited", reason=reason, code=aria2.process.returncode, restart_in=delay)
             aria2 = await self._restart(backoff, delay)
 
@@ -406,7 +395,7 @@ class Aria2Supervisor:
             try:
                 aria2 = await self._launch()
             except StartFailed as error:
-                delay = backoff.after(0)
+                delay = backoff.next_delay()
                 log.error("aria2 cannot start", reason=error.detail, next_try_in=delay)
             else:
                 self._adopt(aria2)

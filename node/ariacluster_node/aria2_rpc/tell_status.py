@@ -22,6 +22,7 @@ from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, split
 from ariacluster.protocol.resources import LiveResource, LiveServer
+from ariacluster.timing import loop_time
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.client_paths import client_dir, client_path
 from ariacluster_node.aria2_rpc.errors import error_fields
@@ -131,7 +132,7 @@ class StatusReader:
 
     async def describe_active(self, keys: Sequence[str]) -> list[Struct]:
         """Describe all active tasks. The result is cached for `ACTIVE_MAX_AGE_S`, or until the state changes."""
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         cached_at, cached = self._active.get(tuple(keys), (now - ACTIVE_MAX_AGE_S, []))
         if now - cached_at < ACTIVE_MAX_AGE_S:
             return cached
@@ -160,7 +161,7 @@ class StatusReader:
 
     async def _refresh_all(self, tasks: Iterable[Task]) -> None:
         """Refresh the active torrents whose details are old: the state lacks the progress of their files."""
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         self._asked_at = {task_id: at for task_id, at in self._asked_at.items() if now - at < LIVE_MAX_AGE_S}
         due = (task for task in tasks if task.document and not task.result and task.id not in self._asked_at)
         chosen = list(islice(due, MAX_REFRESHED_TORRENTS))
@@ -174,7 +175,7 @@ class StatusReader:
     async def _contents_of(self, tasks: Iterable[Task]) -> dict[str, Contents]:
         """Return the contents of these tasks by id, as far as they can be read soon and stay cached until the next poll."""
         found: dict[str, Contents] = {}
-        deadline, room = asyncio.get_running_loop().time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES // 2
+        deadline, room = loop_time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES // 2
         for task in filter(has_more_files, tasks):
             if contents := await self._contents.read(task, deadline):
                 found[task.id] = contents

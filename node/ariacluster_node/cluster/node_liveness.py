@@ -14,6 +14,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, TaskState
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.cluster.speed_history import SpeedHistory
@@ -102,7 +103,7 @@ class NodeStatuses:
         joins later counts from then."""
         if (members := self._replica.state.members).keys() != self._member_since.keys():
             self._member_since = {node: self._member_since.get(node, self._clock.monotonic()) for node in members}
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         was_frozen, self._running_at = now - self._running_at > FROZEN_AFTER_S, now
         if not leads:
             self._leading_since = None

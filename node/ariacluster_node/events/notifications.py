@@ -14,6 +14,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
+from ariacluster.timing import Backoff
 from ariacluster_node.events.history_query import event_message
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
 from ariacluster_node.state.commands import MarkNotified
@@ -73,11 +74,11 @@ class Notifications:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        retry_s = PAUSE_S
+        backoff = Backoff(PAUSE_S, MAX_RETRY_S)
         while True:
-            await self._wake.wait(retry_s, at_least=PAUSE_S)
-            failed = self._replica.leads_tasks and not await self.send_pending()
-            retry_s = min(2 * retry_s, MAX_RETRY_S) if failed else PAUSE_S
+            await self._wake.wait(backoff.next_delay(), at_least=PAUSE_S)
+            if not self._replica.leads_tasks or await self.send_pending():
+                backoff.reset()
 
     async def send_pending(self) -> bool:
         """Send each target the events that it is missing. Return whether all accepted them."""

@@ -19,6 +19,7 @@ from ariacluster.domain.errors import AriaClusterError, NoLeader, NotFound, NotR
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import shorten
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.group_space import ReadPage
@@ -240,8 +241,8 @@ class CopyKeeper:
 
     async def pass_on(self, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         """Return bytes for the next node of a chain, once they have arrived here. That node decides how long it waits."""
-        deadline = _now() + MAX_PAUSE_S
-        while (task := self._replica.state.tasks.get(ref.task_id)) and _now() < deadline:
+        deadline = loop_time() + MAX_PAUSE_S
+        while (task := self._replica.state.tasks.get(ref.task_id)) and loop_time() < deadline:
             copy, transfer = task.copy_in(self._files.folder), self.work.transfer_of(task.id, number)
             if task.result and copy and copy.state is CopyState.STORED:
                 return await self._files.read(task.result.manifest, number, offset, length)
@@ -321,7 +322,7 @@ class CopyKeeper:
     async def _watch_folder(self) -> None:
         """Record in the table which folder this node has, and whether it has been away for `node_timeout`."""
         while True:
-            folder, is_away, now = self._files.folder, await self._files.is_away(), _now()
+            folder, is_away, now = self._files.folder, await self._files.is_away(), loop_time()
             if not is_away and (self._away_since is not None or folder != self._files.folder):
                 self._needs_scan = self._members_changed = True
                 self._wake()
@@ -489,12 +490,12 @@ class CopyKeeper:
             await self.work.drop_other_attempt(task, manifest_id)
 
     def _is_paused(self, task_id: str) -> bool:
-        return task_id in self._pauses and self._pauses[task_id].until > _now()
+        return task_id in self._pauses and self._pauses[task_id].until > loop_time()
 
     def _pause(self, task_id: str, error: Exception) -> None:
         before = self._pauses.get(task_id)
         seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
-        self._pauses[task_id] = _Pause(_now() + seconds, seconds)
+        self._pauses[task_id] = _Pause(loop_time() + seconds, seconds)
         asyncio.get_running_loop().call_later(seconds + 0.01, self.notice, [task_id])
         if not isinstance(error, AriaClusterError):
             log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
@@ -630,7 +631,3 @@ def _situation(task: Task) -> object:
         task.state,
         [(copy.folder, copy.state, copy.job, copy.surplus, copy.verify) for copy in task.copies],
     )
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

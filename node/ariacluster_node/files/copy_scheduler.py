@@ -8,6 +8,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import name_of
 from ariacluster.messages import message
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
@@ -88,7 +89,7 @@ class CopyScheduler:
 
     async def _round(self) -> None:
         due, self._due = self._due, set()
-        state, now, leads = self._replica.state, asyncio.get_running_loop().time(), self._replica.leads_tasks
+        state, now, leads = self._replica.state, loop_time(), self._replica.leads_tasks
         free = free_space(decisions.candidates(state, self._node_status.views())) if leads else {}
         available = set(free) if leads else None
         if now >= self._next_full_check or available != self._available:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
 from ariacluster.domain.member import Member
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import DIGEST_BYTES, Listing, Source
@@ -76,7 +77,9 @@ class PeerSource:
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         chain = [
-            one for one in self._upstream() if self._is_trusting and self._passed_over.get(one.id, (0,))[0] < _now()
+            one
+            for one in self._upstream()
+            if self._is_trusting and self._passed_over.get(one.id, (0,))[0] < loop_time()
         ]
         if chain:
             nearest, timeout = chain[0], max(UPSTREAM_S, 2 * self._direct_s) + UPSTREAM_HOP_S * len(chain)
@@ -86,8 +89,11 @@ class PeerSource:
                     return await self._peers.read_data(nearest.api_address, ref, number, offset, length)
             except (AriaClusterError, TimeoutError):
                 until, seconds = self._passed_over.get(nearest.id, (0.0, timeout / 2))
-                if until < _now():
-                    self._passed_over[nearest.id] = _now() + (seconds := min(2 * seconds, MAX_PASS_OVER_S)), seconds
+                if until < loop_time():
+                    self._passed_over[nearest.id] = (
+                        loop_time() + (seconds := min(2 * seconds, MAX_PASS_OVER_S)),
+                        seconds,
+                    )
 
         def ask(address: str, ref: FilesRef) -> Awaitable[bytes]:
             is_suspect = ref.kind is FilesKind.STORED and not self._is_trusting
@@ -95,9 +101,9 @@ class PeerSource:
                 address, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
             )
 
-        began = _now()
+        began = loop_time()
         data = await self._ask(ask)
-        self._direct_s = _now() - began
+        self._direct_s = loop_time() - began
         # Nodes that leave the chain share the sender's link, which slows down all of them.
         if self._direct_s > UPSTREAM_S:
             self._passed_over.clear()
@@ -110,7 +116,7 @@ class PeerSource:
         self._is_trusting = False
 
     async def _ask(self, request: Callable[[str, FilesRef], Awaitable[T]]) -> T:
-        began = _now()
+        began = loop_time()
         while True:
             ref, senders = self._locate()
             errors: list[AriaClusterError] = []
@@ -118,9 +124,9 @@ class PeerSource:
                 try:
                     return await request(member.api_address, ref)
                 except AriaClusterError as error:
-                    self._failed_at[member.id] = _now()
+                    self._failed_at[member.id] = loop_time()
                     errors.append(error)
-            waited = _now() - began
+            waited = loop_time() - began
             if not any(
                 isinstance(error, kind) and waited < limit for error in errors for kind, limit in self._patience.items()
             ):
@@ -190,7 +196,7 @@ class Bandwidth:
 
     @property
     def is_sending(self) -> bool:
-        return _now() - self.sent_at < SENDING_S
+        return loop_time() - self.sent_at < SENDING_S
 
     def divide(self, limit: int, downloads: int) -> int:
         """Note the limit (bytes/s, 0 for none) and how many downloads run. Return aria2's part."""
@@ -240,7 +246,7 @@ class TransferServer:
             raise InvalidInput("peer.range", most=PIECE_BYTES, field="length")
         # A hand-off gives up if it is slow, and frees a node that may be about to stop.
         length = length if ref.kind is FilesKind.PARTIAL else await self._throttle.take(length)
-        self._bandwidth.sent_at = _now()
+        self._bandwidth.sent_at = loop_time()
         if ref.kind is FilesKind.ARRIVING:
             return await self._pass_on(ref, number, offset, length)
         return await (await self._open(ref)).read(number, offset, length)
@@ -256,7 +262,3 @@ class TransferServer:
     def _upload_limit(self) -> int:
         member = self._replica.state.members.get(self._replica.node_id)
         return member.limits.upload_limit if member else 0
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

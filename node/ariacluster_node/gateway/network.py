@@ -28,6 +28,7 @@ from ariacluster.domain.errors import ConfigError
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import ip_of, is_local, is_own_name, is_this_machine
+from ariacluster.timing import loop_time
 from ariacluster_node.gateway.cookies import GroupCookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
@@ -197,7 +198,7 @@ class Network:
         """Return the addresses of a host that are within `reach`. Raises `GatewayError` if there is none."""
         if address := ip_of(host):
             return _within(reach, host, [host.strip("[]") if "%" in host else str(address)])
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         since, lookup = self._lookups.get(host, (0.0, None))
         if lookup is None or (lookup.done() and now - since > LOOKUP_TTL_S):
             lookup = asyncio.create_task(self._look_up(host))

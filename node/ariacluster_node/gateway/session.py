@@ -22,6 +22,7 @@ from ariacluster.domain.task_validation import check_link
 from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
+from ariacluster.timing import loop_time
 from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
@@ -138,7 +139,7 @@ class Response:
             async with asyncio.timeout(None) as timeout:
                 while len(self._first) < HEAD_BYTES:
                     if self._first and timeout.when() is None:
-                        timeout.reschedule(asyncio.get_running_loop().time() + HEAD_TIMEOUT_S)
+                        timeout.reschedule(loop_time() + HEAD_TIMEOUT_S)
                     if not (block := await self._read()):
                         if self.extent.length is None:
                             self.extent = self.extent._replace(length=len(self._first), size=len(self._first))

@@ -24,6 +24,7 @@ from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Listed
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
+from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.network import Network
@@ -194,7 +195,8 @@ class ConnectionLimit:
         self._ceiling = ceiling
         self._before_trial: tuple[int, float] | None = None
         """The value and its speed, while a higher one is on trial."""
-        self._next_trial, self._pause_s = now, FIRST_PAUSE_S
+        self._next_trial = now
+        self._backoff = Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
         self._start_window(now)
 
     @property
@@ -216,7 +218,8 @@ class ConnectionLimit:
             if speed < MIN_GAIN * old_speed:
                 self._lower(value, now)
                 return
-            self._before_trial, self._pause_s = None, FIRST_PAUSE_S
+            self._before_trial = None
+            self._backoff.reset()
         if has_backlog and not is_busy and self.value < self._ceiling and now >= self._next_trial:
             self._before_trial = self.value, speed
             self.value = min(2 * self.value, self._ceiling)
@@ -228,8 +231,7 @@ class ConnectionLimit:
 
     def _lower(self, value: int, now: float) -> None:
         self.value, self._before_trial = value, None
-        self._next_trial = now + self._pause_s
-        self._pause_s = min(MAX_PAUSE_S, 2 * self._pause_s)
+        self._next_trial = now + self._backoff.next_delay()
         self._start_window(now)
 
     def _start_window(self, now: float) -> None:
@@ -246,7 +248,7 @@ class _Uplink:
         """Connections that are taken."""
         self.not_before = 0.0
         """Loop time until which a relay that has failed gets no file."""
-        self.pause_s = FIRST_PAUSE_S
+        self.backoff = Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
 
 
 class _Client:
@@ -257,7 +259,7 @@ class _Client:
         given = (session.options.get(name) for name in ("split", "max-connection-per-server"))
         self._max_total = min((int(value) for value in given if value), default=math.inf)
         """The user's limit, which includes the connections of relays."""
-        self._limit = ConnectionLimit(int(min(MAX_CONNECTIONS, self._max_total)), _now())
+        self._limit = ConnectionLimit(int(min(MAX_CONNECTIONS, self._max_total)), loop_time())
         self._direct = _Uplink(DIRECT)
         self._used = 0
         self._starting = asyncio.Semaphore(MAX_STARTS)
@@ -319,7 +321,7 @@ class _Client:
         # A site may end a browser's session when a second address uses it.
         if self._balancer.relays is None or self._longest_s is None or self._session.has_entered_cookies:
             return []
-        now, task_id = _now(), self._request.task_id
+        now, task_id = loop_time(), self._request.task_id
         if now - self._relays_at >= BALANCE_INTERVAL_S:
             nodes = self._balancer.relays.available([task_id]).get(task_id, ())
             self._relays = [self._known_relays.setdefault(node, _Uplink(node)) for node in nodes]
@@ -342,7 +344,8 @@ class _Client:
             file = await self._fetch_directly(connection, entry)
         except GatewayError:
             if is_refused and relay.not_before < math.inf:  # the file is at fault, not the relay
-                relay.not_before, relay.pause_s = 0.0, FIRST_PAUSE_S
+                relay.not_before = 0.0
+                relay.backoff.reset()
             raise
         if is_refused:
             relay.not_before = math.inf
@@ -363,7 +366,7 @@ class _Client:
                 else:
                     is_one_too_many = error.status in _BUSY and (others > 0 or self._direct.used > 1)
                 if is_one_too_many or error.kind in retry.SERVER_PROBLEMS:
-                    self._limit.count_refusal(limit, _now())
+                    self._limit.count_refusal(limit, loop_time())
                 if error.retry_after or not is_one_too_many or self._limit.value >= limit:
                     raise
             self._release(connection)
@@ -371,10 +374,10 @@ class _Client:
     async def _request_file(self, entry: Entry) -> SmallFile | None:
         async with self._starting:
             await asyncio.sleep(0)
-        began = _now()
+        began = loop_time()
         file = await fetch_file(self._session, entry, self._admit)
         if file:
-            now = _now()
+            now = loop_time()
             self._longest_s = max(self._longest_s or 0.0, now - began)
             self._limit.count_file(len(file.data), now, has_backlog=bool(self._waiting))
         return file
@@ -390,16 +393,15 @@ class _Client:
         await _check(file.data, entry)
         if entry.size is None and not (entry.checksum or file.validator):
             raise Conflict("relay.refused")  # it may be the login page of the relay's network
-        relay.pause_s = FIRST_PAUSE_S
+        relay.backoff.reset()
         self._balancer.relayed_files.count(len(file.data))
         return file._replace(is_relayed=True)
 
     def _pause(self, relay: _Uplink, error: Exception) -> None:
-        if relay.not_before <= _now():  # its other requests fail at the same time
+        if relay.not_before <= loop_time():  # its other requests fail at the same time
             reason = error.detail if isinstance(error, AriaClusterError) else type(error).__name__
             log.info("relay left out", task=self._request.task_id, node=relay.node, reason=reason)
-            relay.not_before = _now() + relay.pause_s
-            relay.pause_s = min(MAX_PAUSE_S, 2 * relay.pause_s)
+            relay.not_before = loop_time() + relay.backoff.next_delay()
 
     async def _admit(self, length: int) -> None:
         while length:
@@ -432,7 +434,3 @@ class HttpSmallFiles:
         if spec.group and spec.urls:
             session.cookies = self._network.group_cookies.of(spec)
         return _Client(session, self._balancer, request)
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -12,13 +12,14 @@ import asyncio
 import math
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict
+from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
@@ -117,7 +118,7 @@ class _RelayRecord:
 
     has_worked: bool = False
     not_before: float = 0.0
-    pause_s: float = FIRST_PAUSE_S
+    backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_PAUSE_S, MAX_PAUSE_S))
 
 
 class DownloadUplinks:
@@ -143,7 +144,8 @@ class DownloadUplinks:
         if new := set(relays).difference(before):
             for (node, _), record in self.records.items():
                 if node in new and record.not_before < math.inf:
-                    record.not_before, record.pause_s = 0.0, FIRST_PAUSE_S
+                    record.not_before = 0.0
+                    record.backoff.reset()
             if not before:
                 self.on_change()
 
@@ -151,7 +153,7 @@ class DownloadUplinks:
         """Return the nodes that may be asked for this link now."""
         if not (self.relays and mirror.sends_ranges and file.can_be_relayed(mirror)):
             return []
-        return [node for node in self.relays if self.records[node, mirror.link].not_before <= _now()]
+        return [node for node in self.relays if self.records[node, mirror.link].not_before <= loop_time()]
 
 
 class Part:
@@ -194,7 +196,7 @@ class Part:
         self.node, self._patience_s = node, PATIENCE_S
         self._count(1)
         if self._waiting and not self._waiting.expired():
-            self._waiting.reschedule(_now())
+            self._waiting.reschedule(loop_time())
 
     def close(self) -> None:
         """End the part. Call this exactly once."""
@@ -207,7 +209,7 @@ class Part:
         while self.position < self._stop:
             # A server that is slow to respond is not the fault of the relay, which makes up to two requests.
             node, is_open = self.node, self._body and self._body_node == self.node
-            due = _now() + (0 if is_open else 2 * self.mirror.latency_s)
+            due = loop_time() + (0 if is_open else 2 * self.mirror.latency_s)
             try:
                 async with asyncio.timeout_at(None if node == DIRECT else due + self._patience_s):
                     block = (await self._read(node))[: self._stop - self.position]
@@ -217,11 +219,11 @@ class Part:
                     self._close_body()
                 if isinstance(error, GatewayError) and not self._body:
                     raise
-                if not is_interrupted or _now() - due > STALL_S:
+                if not is_interrupted or loop_time() - due > STALL_S:
                     self._leave_uplink(node, error)
                 continue
             min_speed = max(MIN_SPEED, MIN_SPEED_SHARE * self.uplinks.shares[DIRECT].part_speed)
-            self._patience_s = min(PATIENCE_S, self._patience_s - (_now() - due) + len(block) / min_speed)
+            self._patience_s = min(PATIENCE_S, self._patience_s - (loop_time() - due) + len(block) / min_speed)
             self.uplinks.shares[node].downloaded += len(block)
             self.position += len(block)
             yield block
@@ -269,11 +271,10 @@ class Part:
 
     def _leave_uplink(self, node: str, error: Exception) -> None:
         record = self.uplinks.records[node, self.mirror.link]
-        if node != DIRECT and record.not_before <= _now():  # its other parts fail at the same time
+        if node != DIRECT and record.not_before <= loop_time():  # its other parts fail at the same time
             reason = error.detail if isinstance(error, AriaClusterError) else "too slow"
             log.info("relay left out", task=self.uplinks.task_id, node=node, reason=reason)
-            record.not_before = math.inf if isinstance(error, Conflict) else _now() + record.pause_s
-            record.pause_s = min(MAX_PAUSE_S, 2 * record.pause_s)
+            record.not_before = math.inf if isinstance(error, Conflict) else loop_time() + record.backoff.next_delay()
         if node == self.node:
             self.move(self._body_node if self._body else min(self.choices, key=self.uplinks.balancer.load.__getitem__))
 
@@ -319,7 +320,7 @@ class UplinkBalancer:
             download.set_relays(available.get(download.task_id, ()))
 
     def _schedule(self) -> None:
-        asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, _now())
+        asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, loop_time())
 
     def _balance(self, last_at: float) -> None:
         self._downloads = {download for download in self._downloads if download.parts}
@@ -328,7 +329,7 @@ class UplinkBalancer:
         self._find_relays(self._downloads)
         for download in self._downloads:
             for share in download.shares.values():
-                share.measure(_now() - last_at)
+                share.measure(loop_time() - last_at)
         parts = [part for one in self._downloads if one.relays for part in one.parts]
         for part in sorted(parts, key=lambda part: -part.remaining_s):
             if part.mirror.sends_ranges and not part.mirror.error:
@@ -353,7 +354,3 @@ class UplinkBalancer:
             # Many servers limit each connection, so one that waits on a slow uplink is missing on a fast one.
             return is_shared and is_much_faster
         return self.load[part.node] >= 2 * (self.load[node] + 1)
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

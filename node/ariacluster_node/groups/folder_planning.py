@@ -14,6 +14,7 @@ from ariacluster.domain.task import GroupSpec, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
+from ariacluster.timing import loop_time
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import MAX_PER_SERVER, OriginProbe
 from ariacluster_node.groups.downloaded_files import DownloadedFiles, KnownFile
@@ -55,7 +56,7 @@ class FolderPlanner:
         self._gone: list[int] = []
         self._is_mixed = False
         self._valid_folder: str | None = None
-        self._probe_deadline = asyncio.get_running_loop().time() + LISTING_TIMEOUT_S
+        self._probe_deadline = loop_time() + LISTING_TIMEOUT_S
 
     async def run(self, downloaded: DownloadedFiles) -> None:
         """Plan all files. Raises `ListingFailed`."""

@@ -12,6 +12,7 @@ from typing import Self
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.task import FailureKind
+from ariacluster.timing import loop_time
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.response_headers import encoding_of
 from ariacluster_node.gateway.session import Response, Session
@@ -105,7 +106,7 @@ class _Pace:
         return self._last_start
 
     def slow_down(self, started_at: float, wait_s: float) -> None:
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         self._not_before = max(self._not_before, now + wait_s)
         if started_at >= self._slowed_at + LIMIT_WINDOW_S:
             self._gap_s = min(max(2 * self._gap_s, MIN_GAP_S), MAX_GAP_S)

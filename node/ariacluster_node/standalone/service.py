@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoQuorum, StartFailed, Unavailable, UnknownOutcome
 from ariacluster.domain.task import GroupSpec, Task
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.hand_over import diverged_groups, hand_over_commands
@@ -198,7 +199,7 @@ class Standalone:
 
     def _reach(self) -> Reach | None:
         """Return which members answer and which are lost; None if there is a leader, which decides that."""
-        replica, now = self._replica, asyncio.get_running_loop().time()
+        replica, now = self._replica, loop_time()
         if replica.has_leader or replica.status is None:
             self._silent_since = {}
             return None

@@ -1,6 +1,5 @@
 """Turn an error in the work for one task into a failed attempt or an event, and pause that work while the others go on."""
 
-import asyncio
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from ariacluster.domain.errors import Unavailable, UnknownOutcome, UnsupportedCo
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import shorten
+from ariacluster.timing import loop_time
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Assign, Command, Fail, Outcome, RecordIncident
 from ariacluster_node.state.replica import Replica
@@ -72,11 +72,11 @@ class TaskErrors:
         elif not in_history:
             in_history = True
             self._reports.append(RecordIncident(Kind.TASK_ERROR, self._replica.node_id, reason, task=task_id))
-        self._pauses[task_id, work] = _Pause(_now() + seconds, seconds, task.attempt if task else 0, in_history)
+        self._pauses[task_id, work] = _Pause(loop_time() + seconds, seconds, task.attempt if task else 0, in_history)
 
     def is_paused(self, task_id: str, work: str) -> bool:
         """Return whether the work has failed recently. A new attempt has had its delay, and must not wait in its slot."""
-        if (pause := self._pauses.get((task_id, work))) is None or pause.until <= _now():
+        if (pause := self._pauses.get((task_id, work))) is None or pause.until <= loop_time():
             return False
         task = self._replica.state.tasks.get(task_id)
         return not (task and task.attempt != pause.attempt and self._replica.is_assigned_here(task))
@@ -97,7 +97,7 @@ class TaskErrors:
 
     async def report(self) -> None:
         """Write the recorded errors to the state. Raises like `propose`; work that fails again is reported again."""
-        self._pauses = {key: pause for key, pause in self._pauses.items() if pause.until + MAX_PAUSE_S > _now()}
+        self._pauses = {key: pause for key, pause in self._pauses.items() if pause.until + MAX_PAUSE_S > loop_time()}
         reports, self._reports = self._reports, []
         if reports:
             await self.propose(reports)
@@ -130,7 +130,3 @@ def attempt_failed(
     kind = FailureKind.NODE if at_fault or code == retry.IO_ERROR else kind or retry.cause(code, reason).kind
     reason, jitter = shorten(redact_message(reason), MAX_MESSAGE_CHARS), secrets.randbelow(1000) / 1000
     return Fail(task.id, task.attempt, kind, code, reason, jitter, retry_after, fetched, permanent)
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -18,6 +18,7 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
+from ariacluster.timing import loop_time
 from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
@@ -232,7 +233,7 @@ class Transfer:
 
     def _window(self) -> int:
         """Return how many pieces should be under way at the current speed."""
-        since = asyncio.get_running_loop().time() - READ_AHEAD_S
+        since = loop_time() - READ_AHEAD_S
         latest = islice(reversed(self._received.counts), MAX_PIECES_IN_FLIGHT)
         return max(PIECES_IN_FLIGHT, sum(length for at, length in latest if at > since) // PIECE_BYTES)
 

@@ -9,6 +9,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+from ariacluster.timing import loop_time
+
 T = TypeVar("T")
 
 TURN_S = 0.002
@@ -25,7 +27,7 @@ thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = Conte
 def until_next(period: float) -> float:
     """Return the seconds until the next multiple of `period`. Periodic loops that wait for it run together, which matters
     because an idle node spends more CPU time on waking up than on their work."""
-    return period - asyncio.get_running_loop().time() % period
+    return period - loop_time() % period
 
 
 class Throttle:
@@ -46,7 +48,7 @@ class Throttle:
         """
         if (limit := self._limit()) <= 0:
             return wanted
-        granted, now = min(wanted, max(1, limit // 4)), asyncio.get_running_loop().time()
+        granted, now = min(wanted, max(1, limit // 4)), loop_time()
         turn = max(now, self._free_at)
         if turn - now <= max_wait:
             self._free_at = turn + granted / limit
@@ -62,12 +64,12 @@ class SpeedMeter:
         """Loop time and bytes, the oldest first."""
 
     def count(self, length: int) -> None:
-        self.counts.append((asyncio.get_running_loop().time(), length))
+        self.counts.append((loop_time(), length))
 
     @property
     def speed(self) -> int:
         """Bytes per second."""
-        while self.counts and self.counts[0][0] < asyncio.get_running_loop().time() - SPEED_WINDOW_S:
+        while self.counts and self.counts[0][0] < loop_time() - SPEED_WINDOW_S:
             self.counts.popleft()
         return int(sum(length for _, length in self.counts) / SPEED_WINDOW_S)
 

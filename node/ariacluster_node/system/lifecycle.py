@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, FatalError, StartFailed
+from ariacluster.timing import Backoff, loop_time
 
 log = structlog.get_logger()
 
@@ -127,9 +128,9 @@ async def background_tasks(*loops: Coroutine[Any, Any, None]) -> AsyncIterator[N
 
 async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run the service until it returns, and again after each error. Only `FatalError` and `StartFailed` are raised."""
-    clock, pause = asyncio.get_running_loop().time, FIRST_RESTART_S
+    backoff = Backoff(FIRST_RESTART_S, MAX_RESTART_S, stable_after=MAX_RESTART_S)
     while True:
-        began, run = clock(), asyncio.create_task(service())
+        began, run = loop_time(), asyncio.create_task(service())
         try:
             # In a task of its own: before Python 3.13, a `TaskGroup` drops a cancellation that arrives with an error.
             await asyncio.wait({run})
@@ -141,10 +142,9 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
         except* (FatalError, StartFailed):
             raise
         except* Exception:
-            pause = FIRST_RESTART_S if clock() - began > MAX_RESTART_S else pause
+            pause = backoff.next_delay(loop_time() - began)
             log.exception("service failed", service=service.__qualname__, again_in=pause)
         await asyncio.sleep(pause)
-        pause = min(2 * pause, MAX_RESTART_S)
 
 
 async def exit_if_loop_hangs() -> None:

@@ -14,6 +14,7 @@ from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import FileEntry, Task, TaskState
 from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.timing import loop_time
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.system.concurrency import finish_in_thread, holding_thread_slot
@@ -106,7 +107,7 @@ class TaskContents:
         version = task.document, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
         if known := self._cached(task.id, version):
             return known
-        timeout = FETCH_TIMEOUT_S if deadline is None else deadline - asyncio.get_running_loop().time()
+        timeout = FETCH_TIMEOUT_S if deadline is None else deadline - loop_time()
         with suppress(AriaClusterError, TimeoutError):
             async with holding_thread_slot():  # for all steps, or each waiting request would have the files in memory
                 return self._cached(task.id, version) or self._remember(task, version, await self._load(task, timeout))

@@ -16,6 +16,7 @@ from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
+from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.file_locations import folders_of, target_folders
@@ -51,10 +52,10 @@ prefetch one more task, as in TCP's slow start."""
 
 
 class Postponed(NamedTuple):
-    """When to try a publication again (loop time, s), and the pause before that (s)."""
+    """When to try a publication again (loop time, s), and the pause after its next failure."""
 
     due: float
-    pause: float
+    backoff: Backoff
 
 
 class Completion:
@@ -159,7 +160,7 @@ class Completion:
 
     def _is_due(self, task: Task) -> bool:
         """Return whether the task can be published now: not within the pause after a failed try."""
-        return task.id not in self._postponed or self._postponed[task.id].due <= asyncio.get_running_loop().time()
+        return task.id not in self._postponed or self._postponed[task.id].due <= loop_time()
 
     def _is_ready(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
@@ -175,8 +176,9 @@ class Completion:
         """Keep the complete files and publish them later. The attempt fails, so that the state has the reason and the
         slot is free."""
         before = self._postponed.get(task.id)
-        pause = min(2 * before.pause, MAX_PAUSE_S) if before else FIRST_PAUSE_S
-        self._postponed[task.id] = Postponed(asyncio.get_running_loop().time() + pause, pause)
+        backoff = before.backoff if before else Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
+        pause = backoff.next_delay()
+        self._postponed[task.id] = Postponed(loop_time() + pause, backoff)
         log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
         if not self._replica.is_assigned_here(task):
             return []

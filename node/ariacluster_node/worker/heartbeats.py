@@ -12,6 +12,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
 from ariacluster.domain.member import Member
 from ariacluster.protocol.resources import DayUsage
+from ariacluster.timing import Backoff
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.membership import LocalNode
@@ -315,6 +316,7 @@ class Heartbeats:
     async def _follow(self) -> None:
         """Keep a report stream to the current leader."""
         failed_attempts = 0
+        backoff = Backoff(FIRST_RETRY_S, MAX_RETRY_S)
         while True:
             leader = self._other_leader()
             if leader is None:
@@ -330,12 +332,13 @@ class Heartbeats:
                 failed_attempts = 0
                 continue
             failed_attempts = 1 if self._clock.monotonic() - began > MAX_RETRY_S else failed_attempts + 1
-            if failed_attempts > 1:
+            if failed_attempts == 1:
+                backoff.reset()
+            else:
                 await self._mark_refreshed()  # don't let requests wait for this leader
             if failed_attempts == WARN_AFTER:
                 log.warning("cannot report to leader", leader=leader.name, reason=reason)
-            pause = min(MAX_RETRY_S, FIRST_RETRY_S * 2 ** min(failed_attempts - 1, 10))
-            await self._leader_changed.wait(pause * (0.5 + secrets.randbelow(500) / 1000))
+            await self._leader_changed.wait(backoff.next_delay() * (0.5 + secrets.randbelow(500) / 1000))
 
     async def _report_to(self, leader: Member) -> None:
         """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""

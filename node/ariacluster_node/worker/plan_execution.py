@@ -11,6 +11,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, 
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
+from ariacluster.timing import loop_time
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
 from ariacluster_node.state.file_commands import files_hash
@@ -100,7 +101,7 @@ class ActionRunner:
 
     async def carry_out(self, plan: Sequence[Action]) -> PlanResult:
         """Carry out the actions in batches. An error ends only the actions of its own task."""
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         self._suspects = {task_id: until for task_id, until in self._suspects.items() if until > now}
         async with asyncio.TaskGroup() as group:
             runs = [group.create_task(self._run_chains(batch)) for batch in batch_by_kind(plan, alone=self._suspects)]
@@ -131,7 +132,7 @@ class ActionRunner:
         except Exception as error:
             # Some of the work may be done, so the next plan decides what to repeat.
             self._staging.invalidate()
-            self._suspects.update(dict.fromkeys(task_ids, asyncio.get_running_loop().time() + 2 * MAX_PAUSE_S))
+            self._suspects.update(dict.fromkeys(task_ids, loop_time() + 2 * MAX_PAUSE_S))
             if len(step) == 1:
                 self._errors.record(task_ids[0], kind.__name__, error)
             else:

@@ -3,7 +3,6 @@
 The node checks ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts its time from 0.
 """
 
-import asyncio
 import math
 from dataclasses import dataclass
 
@@ -17,6 +16,7 @@ from ariacluster.domain.option_changes import start_options
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
 from ariacluster.domain.task import Task
 from ariacluster.messages import message, shorten, to_text
+from ariacluster.timing import loop_time
 from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
@@ -68,7 +68,7 @@ class Seeder:
 
     async def reconcile(self, cap_problem: str) -> list[Command]:
         """Return the commands that record and end seeding. `cap_problem`: set if the data cap is reached."""
-        state, now = self._replica.state, asyncio.get_running_loop().time()
+        state, now = self._replica.state, loop_time()
         wanted = {task_id: state.tasks[task_id] for task_id in state.seeders.get(self._replica.node_id, ())}
         commands: list[Command] = []
         for task_id, seed in list(self._seeds.items()):

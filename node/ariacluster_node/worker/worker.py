@@ -15,6 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster.messages import message, to_text
+from ariacluster.timing import loop_time
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
@@ -104,7 +105,7 @@ class Worker:
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of this node's downloads and incoming transfers by task id."""
-        now = _now()
+        now = loop_time()
         progress = {
             gid: Progress(
                 attempt=self._aria2.attempts[gid],
@@ -146,7 +147,7 @@ class Worker:
     @property
     def completion_rate(self) -> float:
         """Tasks completed per second, averaged over the last seconds."""
-        return self._completion_rate.updated(0, _now()).rate
+        return self._completion_rate.updated(0, loop_time()).rate
 
     def writes(self, task_id: str) -> bool:
         """Return whether aria2 has, or may have, a download of the task. False means that it has released the files."""
@@ -164,7 +165,7 @@ class Worker:
             last_error, pause = "", 0.0
             while True:
                 await self._wake.wait(POLL_INTERVAL_S * (IDLE_SLOWDOWN if self._is_idle else 1), at_least=pause)
-                began = _now()
+                began = loop_time()
                 try:
                     await self._round()
                     last_error = self._round_problem = ""
@@ -178,7 +179,7 @@ class Worker:
                     self._set_problem(self._round_problem)  # other nodes take the tasks until a round succeeds
                     raise
                 # The busier the machine, the more events share a round and its log entry.
-                pause = min(_now() - began, MAX_PAUSE_S)
+                pause = min(loop_time() - began, MAX_PAUSE_S)
 
     @property
     def _is_idle(self) -> bool:
@@ -388,7 +389,7 @@ class Worker:
                 resumes = not (add.discard_existing or add.task.listing) and add.task.id in self._staging.entries
                 self._usage.start(add.task, resumes=resumes)
         # Before the downloads leave the status report, so that clients never see them without progress.
-        await self._checkpoints.save(self._aria2.downloads, plan, _now())
+        await self._checkpoints.save(self._aria2.downloads, plan, loop_time())
         return await self._runner.carry_out(plan)
 
     async def _report(self, commands: list[Command]) -> None:
@@ -408,7 +409,7 @@ class Worker:
                 ):
                     self._staging.mark_rejected(command.task)
             elif isinstance(command, Complete):
-                self._completion_rate = self._completion_rate.updated(1, _now())
+                self._completion_rate = self._completion_rate.updated(1, loop_time())
                 self.on_completed()
         return bool(outcomes)
 
@@ -429,7 +430,7 @@ class Worker:
 
     async def _make_room(self, tasks: Sequence[Task]) -> None:
         """Return stalled downloads to the leader if other tasks wait for their slots. They get another turn later."""
-        now = _now()
+        now = loop_time()
         running = {
             AttemptRef(task.id, task.attempt): download
             for task in tasks
@@ -453,7 +454,3 @@ class Worker:
 def _failed_by_node(download: Download) -> bool:
     """Return whether the download failed because of a problem with this node."""
     return download.status == "error" and attempt_results.cause_of(download).kind is FailureKind.NODE
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -6,20 +6,8 @@ from collections.abc import Callable
 import pytest
 
 from ariacluster.domain.errors import StartFailed, Unavailable
-from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, Backoff, SupervisorTimings
+from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from tests.support.processes import until
-
-
-def test_backoff_doubles_up_to_the_maximum() -> None:
-    backoff = Backoff(SupervisorTimings())
-    assert [backoff.after(1) for _ in range(8)] == [0.5, 1, 2, 4, 8, 16, 30, 30]
-
-
-def test_stable_run_resets_the_backoff() -> None:
-    backoff = Backoff(SupervisorTimings())
-    for _ in range(5):
-        backoff.after(59)
-    assert [backoff.after(61), backoff.after(1)] == [0.5, 1]
 
 
 class FakeAria2Process(Aria2Process):

@@ -21,6 +21,7 @@ from zeroconf import (
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.timing import loop_time
 from ariacluster_node.cluster.mdns import address_choice
 from ariacluster_node.cluster.mdns.records import (
     QUERY_INTERVAL_S,
@@ -173,7 +174,7 @@ class ZeroconfDiscovery:
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
         """`host:port` of the API of every other node that announces this node's id now; empty if none does."""
-        return self._duplicate_ids.api_addresses(asyncio.get_running_loop().time())
+        return self._duplicate_ids.api_addresses(loop_time())
 
     async def stop(self) -> None:
         if self._maintaining:
@@ -367,7 +368,7 @@ class ZeroconfDiscovery:
         elif (
             entry not in self._pending_queries
             and len(self._pending_queries) < _MAX_QUERIES
-            and self._entries.get(entry, 0.0) <= asyncio.get_running_loop().time()
+            and self._entries.get(entry, 0.0) <= loop_time()
         ):
             self._pending_queries.add(entry)
             self._spawn(self._query(self._zeroconf.zeroconf, info))
@@ -377,7 +378,7 @@ class ZeroconfDiscovery:
             if await info.async_request(zeroconf, _QUERY_TIMEOUT_MS, DNSQuestionType.QM):
                 self._update_node(info)
             else:
-                self._entries[info.name] = asyncio.get_running_loop().time() + _QUERY_RETRY_S
+                self._entries[info.name] = loop_time() + _QUERY_RETRY_S
                 self._forget(info.name)
         except (OSError, Error) as error:
             log.debug("entry not resolved", entry=info.name, reason=str(error))
@@ -390,7 +391,7 @@ class ZeroconfDiscovery:
     def _update_node(self, info: AsyncServiceInfo) -> None:
         addresses = info.parsed_scoped_addresses()
         if self._own and self._is_own(info.name):
-            now = asyncio.get_running_loop().time()
+            now = loop_time()
             self._duplicate_ids.add_seen(self._own.node_id, info.port or 0, addresses, self._interfaces, now)
             return
         address = address_choice.reachable(addresses, self._interfaces)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection
 import structlog
 
 from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster.timing import Backoff
 from ariacluster_node.raft.transport.connection import (
     TRANSIENT_REFUSALS,
     VERSION,
@@ -65,7 +66,7 @@ class _Peer:
 
     def __init__(self, due: float) -> None:
         self.due = due
-        self.retry_s = FIRST_RETRY_S
+        self.backoff = Backoff(FIRST_RETRY_S, LAST_RETRY_S)
         self.attempt: PeerConnection | None = None
 
 
@@ -143,7 +144,7 @@ class PeerConnections:
                 self._forget(peer.attempt)
             if self.me < node:
                 peer.due = self._clock()
-            peer.retry_s = FIRST_RETRY_S
+            peer.backoff.reset()
             self._sweep_due = self._clock()
 
     def want(self, nodes: Collection[str] | None) -> None:
@@ -162,7 +163,8 @@ class PeerConnections:
         """Dial missing peers in the next tick, because the reason for earlier failures may be gone."""
         self._sweep_due = now = self._clock()
         for peer in self._wanted.values():
-            peer.due, peer.retry_s = now, FIRST_RETRY_S
+            peer.due = now
+            peer.backoff.reset()
 
     def send(self, node: str, message: Message) -> bool:
         """Queue it for `flush`; False if there is no link. ValueError if it is longer than a frame."""
@@ -270,7 +272,7 @@ class PeerConnections:
             now = self._clock()
             wait = 0.0 if self.me < node else LARGER_WAITS_S
             if now - link.established_at >= STEADY_S:
-                peer.retry_s = FIRST_RETRY_S
+                peer.backoff.reset()
             else:
                 wait = max(wait, self._next_retry(peer))
             peer.due = now + wait
@@ -307,8 +309,7 @@ class PeerConnections:
 
     def _next_retry(self, peer: _Peer) -> float:
         """Return the next delay in seconds: exponential backoff with 25 % jitter."""
-        seconds, peer.retry_s = peer.retry_s, min(2 * peer.retry_s, LAST_RETRY_S)
-        return seconds * (1 - int.from_bytes(self._entropy(2)) / 65536 / 4)
+        return peer.backoff.next_delay() * (1 - int.from_bytes(self._entropy(2)) / 65536 / 4)
 
     def _replace(self, node: str, link: PeerConnection | None) -> None:
         if link is None:
