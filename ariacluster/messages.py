@@ -19,6 +19,9 @@ import msgspec
 
 FOLDER = Path(__file__).parent / "lang"
 
+LANGUAGE_COOKIE = "ariacluster_language"
+"""The web app's settings page sets it when the user chooses a language."""
+
 ENGLISH = "en"
 
 Values = dict[str, Any]

@@ -102,7 +102,9 @@ def build() -> TyperGroup:
         root.add_command(LazyCommand(name, module=MODULES.get(name, name), help=summary))
         if name == "add":
             for shortcut, text in SHORTCUTS.items():
-                root.add_command(LazyCommand(shortcut, module="ls_show_watch", help=f"{text} (short for `task {shortcut}`)."))
+                root.add_command(
+                    LazyCommand(shortcut, module="ls_show_watch", help=f"{text} (short for `task {shortcut}`).")
+                )
     version_help, version_example = "Show the version of this program.", example_text(["ariacluster version"])
     root.add_command(CommandWithSections("version", callback=print_version, help=version_help, epilog=version_example))
     for name, module in HIDDEN.items():

@@ -17,12 +17,13 @@ from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, Member, host_port
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE, Settings
-from ariacluster.protocol.allowed_networks import Admission, is_this_machine, listens_on_loopback
+from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
-from ariacluster.protocol.https import ServerCertificate
 from ariacluster_node import terminal_messages
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.server import webapp_process, webapp_proxy
+from ariacluster_node.api.server.https import ServerCertificate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2_rpc import secret as rpc_secret
@@ -43,7 +44,7 @@ from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.download_folder import FOLDER_FULL
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
+from ariacluster_node.system import lifecycle, listening_sockets, logind, logs
 from ariacluster_node.system.attached_networks import attached_networks, in_container
 from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
@@ -179,10 +180,9 @@ class Node:
         if settings.tls_files is None:
             return
         certificate = self._certificate = ServerCertificate(
-            *settings.tls_files, settings.ui_folder, lambda reason: log.warning("certificate not loaded", reason=reason)
+            *settings.tls_files, lambda reason: log.warning("certificate not loaded", reason=reason)
         )
         self._certificate_names = names_in(await asyncio.to_thread(certificate.load))
-        self._cleanup.push_async_callback(asyncio.to_thread, certificate.delete_backup)
         listener = self._cleanup.enter_context(listening_sockets.listen_for_https(settings))
         self._https_listeners.append(client_limits.Listener(listener, certificate=certificate))
         self._settings = msgspec.structs.replace(settings, tls_port=listener.getsockname()[1])
@@ -328,7 +328,7 @@ class Node:
         server = await self._cleanup.enter_async_context(
             client_limits.running_server(app, api, *rpc_sockets, *self._https_listeners)
         )
-        self._wiring.home_networks.on_private = server.close_remote
+        self._wiring.home_networks.on_private.append(server.close_remote)
         node, token = self._running_node(), self._wiring.services.owner_token
         self._cleanup.enter_context(local_nodes.registered(node, token))
         self._cleanup.enter_context(local_nodes.registered_in(self._data_folder.path, node, token))
@@ -372,18 +372,15 @@ class Node:
             url=self._running_node().url,
             storage=str(settings.ui_folder),
             names=self._host_names,
-            networks=settings.allow_network,
-            tls_files=settings.tls_files,
+            loopback=listens_on_loopback(listener),
         )
-
-        def admits(address: str) -> bool:
-            is_hidden = self._wiring.home_networks.private and not is_this_machine(address)
-            return not (is_hidden or self._admission.refusal(address))
-
-        web_app = webapp_process.WebApp(
-            command, listener, token=self._wiring.services.owner_token, admits=admits, certificate=self._certificate
-        )
-        await lifecycle.keep_running(web_app.run)
+        process = webapp_process.WebAppProcess(command, token=self._wiring.services.owner_token)
+        home_networks = self._wiring.home_networks
+        app = webapp_proxy.make_app(process, self._admission, home_networks.is_private)
+        port = client_limits.Listener(listener, certificate=self._certificate)
+        async with client_limits.running_server(app, port, share=webapp_proxy.CONNECTION_SHARE) as server:
+            home_networks.on_private.append(server.close_remote)
+            await lifecycle.keep_running(process.run)
 
     async def _watch_sleep(self) -> None:
         local_node = self._wiring.local_node

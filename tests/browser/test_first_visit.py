@@ -27,7 +27,6 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             page, editing = watched.page, await watched.page.context.new_page()
             for tab in (page, editing):
                 await tab.goto(watched.url, wait_until="commit")
-                await expect(tab.get_by_text("Starting Aria Cluster …")).to_be_visible()
             steps = page.get_by_role("region", name="First steps")
             await expect(steps).to_contain_text(f"ariacluster join {own.address}", timeout=LOAD_TIMEOUT_MS)
             await expect(steps).to_contain_text(f"{own.port}/jsonrpc")

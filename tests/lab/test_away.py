@@ -133,9 +133,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
             code, refusal = await stranger.call("POST", path, {}, of=laptop, tls=tls)
             assert (code, "home network" in refusal["detail"], laptop.name in str(refusal)) == (403, True, False)
         assert await get(laptop, laptop, "/ui/state", WEB_APP) == 200
-        # The web app closes the connections of strangers once, when it learns that the node is private.
-        answers = [await get(stranger, laptop, "/ui/state", WEB_APP) for _ in range(2)]
-        assert sorted(answers) in ([0, 403], [403, 403])
+        assert await get(stranger, laptop, "/ui/state", WEB_APP) == 403
         await only_announced(lab, cafe[1], stranger)
         private, waiting_task = (await laptop.status())["problems"]
         assert "cluster home" in private and "without a suitable node" in waiting_task

@@ -1,22 +1,54 @@
 """Run the web app for a node that doesn't start its own, such as a simulated one: `python -m tests.support.web_app URL PORT
-FOLDER`. The token for a locked cluster is in `ARIACLUSTER_TOKEN`."""
+FOLDER`. The token for a locked cluster is in `ARIACLUSTER_TOKEN`.
 
+The node's proxy runs in a thread of this process, so that a test can fork both at once, and stop both with one signal.
+"""
+
+import asyncio
 import os
 import socket
 import sys
+import tempfile
+import threading
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
+from typing import NamedTuple
 
 from ariacluster.client import local_nodes
 from ariacluster.client.address import configured_token
+from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.api import client_limits
+from ariacluster_node.api.server import webapp_proxy
+from ariacluster_node.system.lifecycle import raise_file_limit
 from ariacluster_ui.main import Options, run
+
+
+class RunningWebApp(NamedTuple):
+    """Stands in for `WebAppProcess`."""
+
+    socket_path: str
+
+    def in_use(self) -> AbstractAsyncContextManager[str]:
+        return nullcontext(self.socket_path)
+
+
+async def serve_port(listener: socket.socket, socket_path: Path) -> None:
+    app = webapp_proxy.make_app(
+        RunningWebApp(str(socket_path)), Admission(loopback=True), is_private=lambda: asyncio.sleep(0, False)
+    )
+    async with client_limits.running_server(app, listener, share=webapp_proxy.CONNECTION_SHARE):
+        await asyncio.Event().wait()
 
 
 def main() -> None:
     url, port, storage = sys.argv[-3:]
     token = configured_token(os.environ) or local_nodes.owner_access(url)[1]
+    raise_file_limit()
     listener = socket.create_server(("127.0.0.1", int(port)), backlog=512)
-    listener.setblocking(False)
-    run(Options(url=url, token=token, listener=listener, storage=Path(storage)))
+    os.chdir(tempfile.mkdtemp(dir=storage))  # the absolute path may be too long for a socket
+    options = Options(url=url, token=token, socket_path=Path("socket"), storage=Path(storage), loopback=True)
+    proxy = threading.Thread(target=lambda: asyncio.run(serve_port(listener, options.socket_path)), daemon=True)
+    run(options, on_ready=proxy.start)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import functools
 import gc
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import structlog
@@ -17,8 +17,6 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.protocol.allowed_networks import listens_on_loopback
-from ariacluster.protocol.https import HttpsProtocol, ServerCertificate
 from ariacluster.protocol.quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.join_dialog import open_join_dialog
@@ -52,9 +50,6 @@ BUILD_TIMEOUT_S = 60.0
 
 PRUNE_INTERVAL_S = 5.0
 PRUNES_PER_TRIM = 3
-
-MAX_PASSED_SOCKETS = 253
-"""The most that Linux passes in one message (SCM_MAX_FD)."""
 
 GZIP_LEVEL = 5
 """Level 9 takes twice as long for 2 % less."""
@@ -199,35 +194,6 @@ async def prune_clients() -> None:
             trim()
 
 
-async def take_over_connections(channel: int) -> None:
-    """Tell the node that the web app is ready, and serve the connections that the node has accepted during its start."""
-    with socket.socket(fileno=channel) as node:
-        await asyncio.to_thread(node.sendall, b".")
-        _, descriptors, _, _ = await asyncio.to_thread(socket.recv_fds, node, 1, MAX_PASSED_SOCKETS)
-    server: Any = Server.instance
-    protocol = functools.partial(
-        server.config.http_protocol_class,
-        config=server.config,
-        server_state=server.server_state,
-        app_state=server.lifespan.state,
-    )
-    for descriptor in descriptors:
-        await asyncio.get_running_loop().connect_accepted_socket(protocol, socket.socket(fileno=descriptor))
-
-
-async def stop_when_idle(timeout_s: float) -> None:
-    """Stop the server after `timeout_s` without a request or a connection. An open tab always has a connection."""
-    server, clock = Server.instance, asyncio.get_running_loop().time
-    used_at, requests = clock(), 0
-    while clock() - used_at < timeout_s:
-        await asyncio.sleep(timeout_s / 10)
-        if server.server_state.connections or server.server_state.total_requests != requests:
-            used_at, requests = clock(), server.server_state.total_requests
-    for listener in server.servers:
-        listener.close()  # at once, so that a browser that connects now waits for the next process
-    app.shutdown()
-
-
 def _malloc_trim() -> Callable[[], object]:
     """Return glibc's `malloc_trim`, or a function that does nothing."""
     try:
@@ -258,40 +224,23 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     LoginForms(store, logins).add_routes()
     app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
     app.add_middleware(LoginMiddleware, logins=logins)
-    app.add_middleware(SecurityMiddleware, policy=policy, is_private=store.is_private)
+    app.add_middleware(SecurityMiddleware, policy=policy)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
     app.on_startup(webapp.start)
     app.on_shutdown(webapp.stop)
     return webapp
 
 
-def serve(
-    url: str,
-    token: str,
-    allowed_hosts: Sequence[str],
-    allowed_networks: Sequence[str],
-    listener: socket.socket,
-    idle_timeout_s: float | None,
-    certificate: ServerCertificate | None,
-    channel: int | None,
-) -> None:
-    """Run the web app on a listening socket until SIGTERM. `url` and `token`: see `Store`."""
+def serve(store: Store, policy: AccessPolicy, listener: socket.socket, on_ready: Callable[[], None]) -> None:
+    """Run the web app on a listening Unix socket until SIGTERM."""
     check_nicegui()
-    store = Store(url, token=token)
-
-    webapp = create_app(store, AccessPolicy(allowed_hosts, allowed_networks, loopback=listens_on_loopback(listener)))
-    if channel is not None:
-        app.on_startup(functools.partial(take_over_connections, channel))
-    if idle_timeout_s is not None:
-        app.on_startup(functools.partial(stop_when_idle, idle_timeout_s))
-    # ui.run only takes an address and would listen on IPv4 or IPv6, not on both.
-    Server.run = functools.partialmethod(_run_server, Server.run, listener, store, certificate)  # type: ignore[assignment,method-assign]
+    webapp = create_app(store, policy)
+    app.on_startup(on_ready)
+    # ui.run only takes an address.
+    Server.run = functools.partialmethod(_run_server, Server.run, listener)  # type: ignore[assignment,method-assign]
     gc.freeze()
-    host, port = listener.getsockname()[:2]
     ui.run(
         webapp.build_page,
-        host=host,
-        port=port,
         title="Aria Cluster",
         favicon=assets.STATIC / "icon.svg",
         reload=False,
@@ -305,28 +254,19 @@ def serve(
         show_welcome_message=False,
         timeout_graceful_shutdown=3,
         server_header=False,
-        proxy_headers=False,  # clients are judged by the address of the connection; a header can name any
+        http="h11",  # the node sends what h11 accepts; httptools would refuse some of it
+        forwarded_allow_ips="*",  # only the node can connect, and it sets X-Forwarded-For itself
     )
     if webapp.failed:
         sys.exit(1)
 
 
-def _run_server(
-    server: Any,
-    run: Callable[..., None],
-    listener: socket.socket,
-    store: Store,
-    certificate: ServerCertificate | None,
-    sockets: Any = None,
-) -> None:
+def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
     # Our middleware must run before NiceGUI's, which would let browsers cache a refusal for a year, and would
     # complete a response that we cut off.
     ours: list[object] = [LanguageMiddleware, SecurityMiddleware, LoginMiddleware]
     app.user_middleware.sort(key=lambda middleware: middleware.cls not in ours)
-    store.on_private = quotas.limit_connections(server.config)
-    if certificate is not None:
-        http = server.config.http
-        server.config.http = lambda **arguments: HttpsProtocol(http(**arguments), certificate)
+    quotas.limit_websockets(server.config)
     quotas.limit_incoming_events(core.sio)
     quotas.limit_unsent_bytes(core.sio)
     run(server, sockets=[listener])

@@ -6,10 +6,7 @@ from typing import Any
 from starlette.requests import HTTPConnection
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ariacluster.messages import ENGLISH, choose_language, fill, languages, texts, to_text
-
-COOKIE = "ariacluster_language"
-"""Set by the settings page (`static/js/i18n.js`) when the user chooses a language."""
+from ariacluster.messages import ENGLISH, LANGUAGE_COOKIE, choose_language, fill, languages, texts, to_text
 
 TEXTS = {code: texts(code) for code in languages()}
 """By language, then by key."""
@@ -38,5 +35,5 @@ class LanguageMiddleware:
         if scope["type"] in ("http", "websocket"):
             connection = HTTPConnection(scope)
             accepted = connection.headers.get("accept-language", "")
-            language.set(choose_language(connection.cookies.get(COOKIE, ""), accepted))
+            language.set(choose_language(connection.cookies.get(LANGUAGE_COOKIE, ""), accepted))
         await self._app(scope, receive, send)

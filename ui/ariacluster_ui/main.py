@@ -1,21 +1,25 @@
 """The web app's process. Only a node starts it; `webapp_process.py` of the node has the other side."""
 
 import argparse
+import contextlib
 import errno
 import os
 import signal
 import socket
 import sys
 import threading
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
 from ariacluster.domain.errors import StartFailed
-from ariacluster.protocol.https import ServerCertificate
 
 NICENESS = 3
 """The node's own work comes before that of the web app."""
+
+BACKLOG = 2048
+"""Room for all requests that have waited in the node. A Unix socket refuses further ones at once."""
 
 SHUTDOWN_TIMEOUT_S = 4.0
 """After that, the process is ended by force."""
@@ -28,55 +32,39 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """That of the node's API."""
     token: str
     """The node's owner token; see `Store`."""
-    listener: socket.socket
+    socket_path: Path
+    """Where to listen for the requests that the node forwards. Only the node's user can enter its folder."""
     storage: Path
-    """A folder for NiceGUI, and for the last certificate that worked."""
+    """A folder for NiceGUI."""
     allowed_hosts: tuple[str, ...] = ()
-    allowed_networks: tuple[str, ...] = ()
-    certificate: ServerCertificate | None = None
-    channel: int | None = None
-    """File descriptor of a Unix socket, over which the node passes the connections that it has accepted meanwhile."""
-    idle_timeout_s: float | None = None
-    """Exit after this time without a visitor."""
+    loopback: bool = False
+    """Whether the node serves the web app only to this machine."""
 
 
 def read_options() -> Options:
-    """Read the command line, and the token from standard input. Raises `StartFailed` if there is no usable certificate."""
+    """Read the command line, and the token from standard input."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--url", required=True)
-    parser.add_argument("--socket", type=int, required=True)
-    parser.add_argument("--channel", type=int, required=True)
+    parser.add_argument("--socket", type=Path, required=True)
     parser.add_argument("--storage", type=Path, required=True)
-    parser.add_argument("--idle-timeout", type=float, required=True)
     parser.add_argument("--allow-host", type=str.lower, action="append", default=[])
-    parser.add_argument("--allow-network", action="append", default=[])
-    parser.add_argument("--tls-cert", type=Path)
-    parser.add_argument("--tls-key", type=Path)
+    parser.add_argument("--loopback", action="store_true")
     arguments = parser.parse_args()
-    storage = arguments.storage.absolute()
-    certificate = None
-    if arguments.tls_cert:
-        certificate = ServerCertificate(arguments.tls_cert, arguments.tls_key, storage, _warn)
-        certificate.load_or_restore()
     return Options(
         url=arguments.url,
         token=sys.stdin.readline().strip(),
-        listener=socket.socket(fileno=arguments.socket),
-        storage=storage,
+        socket_path=arguments.socket,
+        storage=arguments.storage.absolute(),
         allowed_hosts=tuple(arguments.allow_host),
-        allowed_networks=tuple(arguments.allow_network),
-        certificate=certificate,
-        channel=arguments.channel,
-        idle_timeout_s=arguments.idle_timeout,
+        loopback=arguments.loopback,
     )
 
 
-def _warn(text: str) -> None:
-    """The node copies such a line to its log."""
-    sys.stderr.write(f"warning: {text}\n")
+def _tell_node_ready() -> None:
+    sys.stderr.write("ready\n")
 
 
-def run(options: Options) -> None:
+def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> None:
     """Run the web app until SIGTERM. Raises `StartFailed`."""
     try:
         options.storage.mkdir(parents=True, exist_ok=True)
@@ -87,23 +75,23 @@ def run(options: Options) -> None:
     # NiceGUI reads this when it is imported; without it, it writes to the working folder.
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
+    from ariacluster_ui.security import AccessPolicy
+    from ariacluster_ui.store import Store
 
-    serve(
-        options.url,
-        options.token,
-        options.allowed_hosts,
-        options.allowed_networks,
-        options.listener,
-        options.idle_timeout_s,
-        options.certificate,
-        options.channel,
-    )
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(str(options.socket_path))
+    listener.listen(BACKLOG)
+    policy = AccessPolicy(options.allowed_hosts, loopback=options.loopback)
+    serve(Store(options.url, token=options.token), policy, listener, on_ready)
 
 
-def _end_with_parent() -> None:
+def _end_with_parent(socket_path: Path) -> None:
     """Wait until standard input closes. The node holds its other end, so it closes however the node ends."""
     while os.read(0, 4096):
         pass
+    with contextlib.suppress(OSError):  # a node that was killed can't do it
+        socket_path.unlink(missing_ok=True)
+        socket_path.parent.rmdir()
     threading.Timer(SHUTDOWN_TIMEOUT_S, os._exit, [0]).start()
     os.kill(os.getpid(), signal.SIGTERM)
 
@@ -112,7 +100,7 @@ def main() -> None:
     try:
         options = read_options()
         os.nice(NICENESS)
-        threading.Thread(target=_end_with_parent, daemon=True).start()
+        threading.Thread(target=_end_with_parent, args=[options.socket_path], daemon=True).start()
         run(options)
     except StartFailed as error:
         sys.stderr.write(f"error: {error.detail}\n")

@@ -1,29 +1,23 @@
 """Each visitor's share of the web app. The node sees all visitors as one client, so their share of it is set here, too."""
 
-import asyncio
 import re
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 import uvicorn
-from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
+from ariacluster.protocol.quotas import Quota, client_of
 
 
 class Limit(NamedTuple):
     per_visitor: int
     total: int
 
-
-CONNECTIONS = Limit(200, 800)
-"""A browser opens six, plus one per tab. Together with `NODE_REQUESTS`, they fit into the usual limit of 1,024 open files."""
 
 NODE_REQUESTS = Limit(48, 160)
 """Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
@@ -169,40 +163,8 @@ class _WebSocket(WSProtocol):
             super().handle_ping(event)
 
 
-def limit_connections(config: uvicorn.Config) -> Callable[[], None]:
-    """Limit the number of connections, and the memory that each can take. Return a function that closes the connections of
-    other machines."""
-    quota = Quota(CONNECTIONS.per_visitor)
-    addresses: dict[asyncio.Transport, str] = {}
-
-    def close(transport: asyncio.Transport) -> None:
-        quota.release(addresses.pop(transport))
-        transport.abort()
-
-    def close_remote() -> None:
-        remote = {address for address in set(addresses.values()) if not is_this_machine(address)}
-        for transport in [transport for transport, address in addresses.items() if address in remote]:
-            close(transport)
-
-    class Counted(asyncio.Protocol):
-        def connection_made(self, transport: Any) -> None:
-            super().connection_made(transport)
-            self._counted = transport
-            if transport not in addresses:  # a WebSocket takes over the connection of its request
-                addresses[transport] = (transport.get_extra_info("peername") or ("",))[0]
-                if not quota.take(addresses[transport]):
-                    close(transport)
-                elif len(addresses) > CONNECTIONS.total:
-                    # Refusing the new connection would let a few hosts keep everybody out, even hosts without access.
-                    close(oldest_of_greediest(addresses))
-
-        def connection_lost(self, exc: Exception | None) -> None:
-            if self._counted in addresses:
-                quota.release(addresses.pop(self._counted))
-            super().connection_lost(exc)
-
-    config.http = type("Http", (Counted, H11Protocol), {})  # httptools, the default, has no limit for headers
-    config.ws = type("WebSocket", (Counted, _WebSocket), {})
+def limit_websockets(config: uvicorn.Config) -> None:
+    """Limit the memory that a WebSocket can take. The node limits the number of connections."""
+    config.ws = _WebSocket
     config.ws_max_size = MAX_MESSAGE_BYTES
     config.ws_per_message_deflate = False  # wsproto would expand a message before its size is checked
-    return close_remote

@@ -1,13 +1,12 @@
-"""Checks of `Host`, `Origin` and client address for every request and WebSocket, and security headers.
+"""Checks of `Host` and `Origin` for every request and WebSocket, and security headers.
 
 NiceGUI has none. Without them, any website that is open in a browser on the LAN could control the cluster (cross-site WebSocket
 hijacking, DNS rebinding). A login doesn't replace them, because cookies ignore ports.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qs
 
-import structlog
 from nicegui import core
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -15,13 +14,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
-from ariacluster.protocol.allowed_networks import Admission, is_this_machine
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.plain_pages import refuse
-
-log = structlog.get_logger()
 
 PAGE_POLICY = "frame-ancestors 'none'; object-src 'none'; base-uri 'none'"
 """A stricter policy breaks NiceGUI, which evaluates code from the server."""
@@ -36,26 +32,11 @@ UNCHECKED_PATHS = ("/healthz",)
 
 
 class AccessPolicy:
-    """`host_names`, `loopback`: see `KnownHosts`; `allowed_networks`: additional networks of clients."""
+    """`host_names`, `loopback`: see `KnownHosts`. The node has already checked the visitor's address."""
 
-    def __init__(
-        self,
-        host_names: Iterable[str] = (),
-        allowed_networks: Iterable[str] = (),
-        *,
-        loopback: bool = False,
-    ) -> None:
-        self._admission = Admission(allowed_networks, loopback=loopback)
+    def __init__(self, host_names: Iterable[str] = (), *, loopback: bool = False) -> None:
         self._known_hosts = host_check.KnownHosts(host_names, loopback=loopback)
         self._loopback = loopback
-
-    def address_rejection(self, address: str) -> str | None:
-        """Return why a client is rejected, as a sentence for the user, or None. `address`: that of the connection."""
-        if not self._admission.refusal(address):
-            return None
-        if self._admission.should_log():
-            log.warning("request from another network rejected", address=address)
-        return t("security.unknown_network", address=address[:50].removeprefix("::ffff:"))
 
     def rejection(self, headers: Mapping[str, str]) -> str | None:
         """Return why a request is rejected, as a sentence for the user, or None."""
@@ -74,11 +55,9 @@ class AccessPolicy:
 
 
 class SecurityMiddleware:
-    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas.
-    While `is_private` returns true, only this machine is served."""
+    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas."""
 
-    def __init__(self, app: ASGIApp, policy: AccessPolicy, is_private: Callable[[], Awaitable[bool]]) -> None:
-        self._is_private = is_private
+    def __init__(self, app: ASGIApp, policy: AccessPolicy) -> None:
         self._app = app
         self._policy = policy
 
@@ -92,9 +71,6 @@ class SecurityMiddleware:
         if max(names.count(b"host"), names.count(b"origin")) > 1:
             rejection = t("security.duplicate_header")
         if client := scope.get("client"):
-            rejection = self._policy.address_rejection(client[0]) or rejection
-            if not is_this_machine(client[0]) and await self._is_private():
-                rejection = t("security.private")
             quotas.visitor.set(client[0])
         send = _adding_headers(send)
         if rejection is not None:

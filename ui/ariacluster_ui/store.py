@@ -39,11 +39,6 @@ HISTORY_LENGTH = 200
 
 HISTORY_TIMEOUT_S = 5.0
 
-PRIVATE_TIMEOUT_S = 2.0
-
-PRIVATE_MAX_AGE_S = 0.2
-"""The requests of one page share the node's answer to whether it is private."""
-
 ACCESS_TIMEOUT_S = 10.0
 
 ACCESS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_revoked")
@@ -126,10 +121,6 @@ class Store:
         self.fastest: list[TaskResource] = []
         self.history: deque[HistoryEntry] = deque(maxlen=HISTORY_LENGTH)
         self.speeds: SpeedHistoryResource | None = None
-        self.on_private: Callable[[], None] = lambda: None
-        """Called when the node has become private."""
-        self._private, self._private_at = False, 0.0
-        self._asking_private = asyncio.Lock()
         self.colors: dict[str, int] = {}
         """Index of each node's color. It never changes."""
         self._open_stream = open_stream or partial(EventStream, top=FASTEST_TASKS, token=token)
@@ -168,8 +159,6 @@ class Store:
                     await self._load_history()
             case events.Summary():
                 self.connected = True
-                if frame.status.cluster.private and not (self.status and self.status.cluster.private):
-                    self.on_private()
                 self.status, self.stale, self.fastest = frame.status, frame.stale, frame.top
             case events.Nodes():
                 self._update_nodes(frame)
@@ -217,21 +206,6 @@ class Store:
         async with self._login_limit.slot_for(visitor):
             # Only the owner may name a visitor, who gains nothing by that, because the old password is enough to log in.
             return await self._own_client.change_password(password, old_password=old_password, visitor=visitor)
-
-    async def is_private(self) -> bool:
-        """Return whether the node is a laptop away from home. Ask it, because events lag behind after a suspend."""
-        node = self.nodes.get(self.status.node.id) if self.status else None
-        if node is not None and node.machine != "laptop":
-            return False
-        async with self._asking_private:
-            if not 0 <= self._clock() - self._private_at < PRIVATE_MAX_AGE_S:
-                try:
-                    async with asyncio.timeout(PRIVATE_TIMEOUT_S):
-                        self._private = (await self._own_client.cluster()).private
-                except (AriaClusterError, TimeoutError):
-                    self._private = node is not None
-                self._private_at = self._clock()
-            return self._private
 
     @property
     def age(self) -> float | None:

@@ -29,9 +29,9 @@ from aiohttp import StreamReader, WSMessage, web
 from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster.protocol.https import HttpsProtocol, ServerCertificate
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
-from ariacluster.protocol.tls_transport import HANDSHAKE_RECORD, TlsTransport
+from ariacluster_node.api.server.https import HttpsProtocol, ServerCertificate
+from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
 from ariacluster_node.system.peer_tls import PeerTls
 
 MAX_CONNECTIONS = 1_500
@@ -114,11 +114,12 @@ class Listener(NamedTuple):
 
 @asynccontextmanager
 async def running_server(
-    application: web.Application, *listeners: Listener | socket.socket
+    application: web.Application, *listeners: Listener | socket.socket, share: float = 1.0
 ) -> AsyncIterator["ConnectionLimiter"]:
     """Serve the application on `listeners` while the block runs. A bare socket serves only plain HTTP.
 
-    At the end, event streams are closed, and requests in progress have two seconds to finish.
+    `share` scales the limit of connections. At the end, event streams are closed, and requests in progress have two seconds
+    to finish.
     """
     runner = web.AppRunner(
         application,
@@ -130,7 +131,7 @@ async def running_server(
     )
     await runner.setup()
     assert runner.server is not None
-    limiter, loop = ConnectionLimiter(runner.server), asyncio.get_running_loop()
+    limiter, loop = ConnectionLimiter(runner.server, share), asyncio.get_running_loop()
 
     def on_members_changed() -> None:
         loop.call_soon_threadsafe(limiter.close_removed)
@@ -243,7 +244,7 @@ def release_body(request: web.Request) -> None:
 
 async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
     """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
-    connection = request.transport and request.transport.get_protocol()
+    connection = request.get(_CONNECTION)
     with suppress(ConnectionError):  # receiving also answers pings, and the client may be gone by then
         async for received in socket:
             data = received.data.encode() if isinstance(received.data, str) else received.data
@@ -251,8 +252,17 @@ async def messages(request: web.Request, socket: web.WebSocketResponse) -> Async
             del data
             yield received
             del received  # otherwise an idle socket would keep its last message in memory
-            if isinstance(connection, Connection):
+            if connection is not None:
                 connection.count(-length - FRAMING_BYTES)
+
+
+def take_over(request: web.Request) -> asyncio.StreamReader:
+    """Return all that the client sends from now on, unparsed. The connection pauses while nobody reads it."""
+    if request.transport is None:
+        raise ConnectionResetError
+    reader = request[_CONNECTION].tunnel = asyncio.StreamReader()
+    reader.set_transport(request.transport)
+    return reader
 
 
 # -- connections ---------------------------------------------------------------------------------------------------
@@ -278,6 +288,8 @@ class Connection(asyncio.Protocol):
         self.held = 0
         """Received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages. Bodies
         are counted by `take_body`."""
+        self.tunnel: asyncio.StreamReader | None = None
+        """Gets the input instead of aiohttp, after `take_over`."""
         self._body: StreamReader | None = None
         self._body_bytes = 0
 
@@ -290,7 +302,11 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if not self._has_begun:
             self._begin(data)
-        if data := self._tls.decrypt(data) if self._tls else data:
+        if self._tls is not None:
+            data = self._tls.decrypt(data)
+        if self.tunnel is not None:
+            self.tunnel.feed_data(data)
+        elif data:
             self._handler.data_received(data)
             self.count(len(data))
 
@@ -367,11 +383,11 @@ class Connection(asyncio.Protocol):
 class ConnectionLimiter:
     """Create the connections of `server`, and close some when there are too many."""
 
-    def __init__(self, server: web.Server) -> None:
+    def __init__(self, server: web.Server, share: float = 1.0) -> None:
         self._server = server
         self._next_handler = server.request_handler
         server.request_handler = self._handle
-        self._max_connections = min(MAX_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+        self._max_connections = share * min(MAX_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
         self._connections: dict[web.RequestHandler, Connection] = {}
         self._silent: dict[web.RequestHandler, Connection] = {}  # no request yet
         self._connection_quota = Quota(MAX_CLIENT_CONNECTIONS)

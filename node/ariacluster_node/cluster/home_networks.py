@@ -75,7 +75,7 @@ class HomeNetworks:
         self._wake = WakeEvent()
         self.private = False
         """The result of the last `is_private`, at most a second old."""
-        self.on_private: Callable[[], None] = lambda: None
+        self.on_private: list[Callable[[], None]] = []
         """Called when this node becomes private."""
 
     async def is_private(self) -> bool:
@@ -168,7 +168,8 @@ class HomeNetworks:
         if private != self.private:
             log.info("away from home, serving no strangers" if private else "at home", networks=sorted(names))
             if private:
-                self.on_private()
+                for callback in self.on_private:
+                    callback()
         self.private = private
         self._discovered.only = self._members if private else None
 

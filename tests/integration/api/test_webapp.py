@@ -13,7 +13,9 @@ import psutil
 import pytest
 from structlog.testing import capture_logs
 
-from ariacluster_node.system import webapp_process
+from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.api.client_limits import running_server
+from ariacluster_node.api.server import webapp_process, webapp_proxy
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.integration.files.steps import edit
 from tests.support import locked, ports
@@ -87,9 +89,7 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTEST_CURRENT_TEST")  # NiceGUI would expect its own test fixtures
     node = Node("node1", tmp_path_factory.mktemp("node"), "test-webapp")
-    command = webapp_process.command(
-        url=f"http://{node.address}", storage=str(tmp_path / "storage"), idle_timeout_s=0.5
-    )
+    command = webapp_process.command(url=f"http://{node.address}", storage=str(tmp_path / "storage"))
     with socket.create_server(("127.0.0.1", 0)) as listener, capture_logs() as logs:
         port = listener.getsockname()[1]
         socket_url = f"http://127.0.0.1:{port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
@@ -97,7 +97,11 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
             await node.start("--no-mdns")
             running.push_async_callback(node.stop)
             await node.ready()
-            web_app = webapp_process.WebApp(command, listener, token=node.token)
+            web_app = webapp_process.WebAppProcess(
+                command, webapp_process.Timings(idle_timeout_s=0.5), token=node.token
+            )
+            proxy = webapp_proxy.make_app(web_app, Admission(), is_private=lambda: asyncio.sleep(0, False))
+            await stack.enter_async_context(running_server(proxy, listener))
             await stack.enter_async_context(background_tasks(web_app.run()))
             locked.tokens[port] = lambda: node.token
             async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as tab:
@@ -106,7 +110,9 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
                     await tab.receive(timeout=1.5)
             await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits", timeout=30)
             await running.aclose()
-            assert (await page(port))[0] == 503, "without a node, nobody can tell whether the cluster is locked"
+            assert await page(port) == (503, "Can’t reach the node.\n"), (
+                "without a node, nobody can tell whether the cluster is locked"
+            )
     assert await asyncio.to_thread(os.listdir) == ["storage"], "it writes nothing to the working folder"
 
 

@@ -20,7 +20,6 @@ from yarl import URL
 
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes
-from ariacluster_ui.quotas import CONNECTIONS
 from tests.integration.downloads.test_files import fetch
 from tests.integration.security.test_attacks import MALLORY, admitted
 from tests.integration.security.test_odd_input import UPGRADE
@@ -161,7 +160,7 @@ async def test_silent_connections_do_not_push_out_those_of_others(site: Site) ->
 
 
 async def test_several_hosts_cannot_fill_the_web_app(site: Site) -> None:
-    share, total = CONNECTIONS
+    share, total = 200, 800  # more than the port takes
     with contextlib.ExitStack() as stack:
         for number in range(total // share):
             greedy = stack.enter_context(Host(f"127.0.1.{number + 1}"))

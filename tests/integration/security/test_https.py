@@ -19,7 +19,7 @@ import pytest_asyncio
 
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster_ui.quotas import CONNECTIONS
+from ariacluster_node.api.client_limits import MAX_SILENT_CONNECTIONS
 from tests.support import locked, ports, processes
 from tests.support.cli import ariacluster
 from tests.support.documentation.commands import blocks_of
@@ -230,9 +230,9 @@ async def test_node_serves_https_and_follows_its_certificate(tmp_path: Path) -> 
 
         await check_command_line(site, f"https://127.0.0.1:{port}", new)
 
-        silent = [await asyncio.open_connection("127.0.0.1", node.ui_port) for _ in range(CONNECTIONS.per_visitor + 1)]
+        silent = [await asyncio.open_connection("127.0.0.1", node.ui_port) for _ in range(MAX_SILENT_CONNECTIONS + 1)]
         try:
-            assert await asyncio.wait_for(silent[-1][0].read(), 10) == b"", "the limits apply before the handshake"
+            assert await asyncio.wait_for(silent[0][0].read(), 5) == b"", "the limits apply before the handshake"
         finally:
             for _, writer in silent:
                 writer.close()

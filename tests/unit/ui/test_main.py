@@ -23,14 +23,14 @@ def test_package_requires_the_version_of_nicegui_that_is_checked() -> None:
 
 
 FAILING_STORE = """
-import socket, sys
+import os, sys
 from pathlib import Path
 from ariacluster_ui import main, store
 async def run(self):
     raise ZeroDivisionError("on purpose")
 store.Store.run = run
-listener = socket.create_server(("127.0.0.1", 0))
-main.run(main.Options(url="http://127.0.0.1:9", token="", listener=listener, storage=Path(sys.argv[1])))
+os.chdir(sys.argv[1])
+main.run(main.Options(url="http://127.0.0.1:9", token="", socket_path=Path("socket"), storage=Path(sys.argv[1])))
 """
 
 

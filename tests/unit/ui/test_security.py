@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -47,9 +46,7 @@ def test_only_own_pages_are_allowed(origin: str, host: str, forwarded: str, allo
     assert (POLICY.rejection(headers) is None) == allowed
 
 
-async def request(
-    kind: str, host: str, path: str = "/", origin: str = "", hosts: Sequence[str] = (), client: str = "127.0.0.1"
-) -> list[Any]:
+async def request(kind: str, host: str, path: str = "/", origin: str = "", hosts: Sequence[str] = ()) -> list[Any]:
     """Return what the middleware sends, in front of an app that accepts everything."""
     sent: list[Any] = []
 
@@ -66,8 +63,8 @@ async def request(
         sent.append(message)
 
     headers = [(b"host", one.encode()) for one in [host, *hosts]] + ([(b"origin", origin.encode())] if origin else [])
-    await SecurityMiddleware(app, POLICY, AsyncMock(return_value=False))(
-        {"type": kind, "path": path, "headers": headers, "client": (client, 50_000)}, receive, send
+    await SecurityMiddleware(app, POLICY)(
+        {"type": kind, "path": path, "headers": headers, "client": ("127.0.0.1", 50_000)}, receive, send
     )
     return sent
 
@@ -83,15 +80,6 @@ async def test_websocket_of_another_website_is_closed() -> None:
     assert message == {"type": "websocket.close", "code": 1008}
     [message] = await request("websocket", "nas:8080", "/_nicegui_ws/socket.io/", "http://nas:8080")
     assert message["type"] == "websocket.accept"
-
-
-async def test_clients_of_other_networks_are_rejected() -> None:
-    policy = AccessPolicy(allowed_networks=["203.0.113.0/24"])
-    assert policy.address_rejection("192.168.1.7") is None
-    assert policy.address_rejection("203.0.113.9") is None
-    assert "198.51.100.9" in (policy.address_rejection("::ffff:198.51.100.9") or "")
-    start, _ = await request("http", "nas", client="198.51.100.9")
-    assert start["status"] == 403
 
 
 async def test_two_host_headers_are_rejected() -> None:

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from ariacluster.domain.errors import ConfigError
-from ariacluster.protocol.https import BACKUP_NAME, ServerCertificate
+from ariacluster_node.api.server.https import ServerCertificate
 from tests.support.servers.certificates import own_certificate
 
 
@@ -43,14 +43,13 @@ async def test_unusable_files_fail_a_start_but_not_a_running_server(
     files = tmp_path / "node.pem", tmp_path / "node.key"
     own_certificate(files[0])
     warnings: list[str] = []
-    running = ServerCertificate(*files, tmp_path, warnings.append)
+    running = ServerCertificate(*files, warnings.append)
     running.load()
     first = running.context
-    assert (tmp_path / BACKUP_NAME).stat().st_mode & 0o777 == 0o600
 
     damage(tmp_path / name)
     with pytest.raises(ConfigError, match=reason):
-        ServerCertificate(*files, tmp_path, warnings.append).load()
+        ServerCertificate(*files, warnings.append).load()
     await running.refresh()
     await running.refresh()
     assert running.context is first

@@ -84,8 +84,5 @@ class TlsTransport(asyncio.Transport):
     def get_write_buffer_size(self) -> int:
         return self._transport.get_write_buffer_size()
 
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        return self._transport.get_protocol()
-
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return super().get_extra_info(name) or self._transport.get_extra_info(name, default)

@@ -1,19 +1,15 @@
-"""Serve HTTPS with the user's certificate, in the node and the web app, and load it again when its files change."""
+"""Serve HTTPS with the user's certificate, and load it again when its files change."""
 
 import asyncio
-import contextlib
 import os
 import re
 import ssl
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import cast
 
 from ariacluster.domain.errors import ConfigError
-from ariacluster.protocol.tls_transport import HANDSHAKE_RECORD, TlsTransport
-
-BACKUP_NAME = "https.pem"
+from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
 
 RELOAD_TIMEOUT_S = 1.0
 """A connection waits this long for a slow disk, and then gets the previous certificate."""
@@ -22,14 +18,12 @@ RELOAD_TIMEOUT_S = 1.0
 class ServerCertificate:
     """A certificate chain and its key, as PEM files. Call `load` first.
 
-    `folder`, if any, gets a backup of the last valid pair, because the web app starts on demand and may find the files half
-    replaced. `warn` is called once, with a sentence, when the files become unusable.
+    `warn` is called once, with a sentence, when the files become unusable.
     """
 
-    def __init__(self, cert_file: Path, key_file: Path, folder: Path | None, warn: Callable[[str], object]) -> None:
+    def __init__(self, cert_file: Path, key_file: Path, warn: Callable[[str], object]) -> None:
         self._cert_file = cert_file
         self._key_file = key_file
-        self._backup = folder / BACKUP_NAME if folder else None
         self._warn = warn
         self._pem = b""
         self._problem = ""
@@ -41,23 +35,7 @@ class ServerCertificate:
             context = _create_context(self._cert_file, self._key_file)
             if self._read() == pem:  # otherwise OpenSSL may have read something else
                 self.context, self._pem = context, pem
-                self._save_backup()
         return pem
-
-    def load_or_restore(self) -> None:
-        """Like `load`, but fall back on the backup."""
-        try:
-            self.load()
-        except ConfigError:
-            if self._backup is None or not self._backup.exists():
-                raise
-            self.context = _create_context(self._backup, self._backup)
-
-    def delete_backup(self) -> None:
-        """Leave no copy of the key behind. Blocking."""
-        if self._backup is not None:
-            with contextlib.suppress(OSError):
-                self._backup.unlink()
 
     async def refresh(self) -> None:
         """Bring `context` up to date for a new connection. Connections that arrive together share one look at the files."""
@@ -77,17 +55,6 @@ class ServerCertificate:
     def _read(self) -> bytes:
         return _read_file(self._cert_file, "tls_cert") + b"\n" + _read_file(self._key_file, "tls_key")
 
-    def _save_backup(self) -> None:
-        if self._backup is None:
-            return
-        with contextlib.suppress(OSError):  # HTTPS also works on a full disk
-            self._backup.parent.mkdir(parents=True, exist_ok=True)
-            with tempfile.TemporaryDirectory(dir=self._backup.parent) as folder:
-                file = Path(folder, BACKUP_NAME)
-                file.touch(mode=0o600)
-                file.write_bytes(self._pem)
-                file.replace(self._backup)
-
 
 class HttpsProtocol(asyncio.Protocol):
     """Put TLS in front of the protocol of an HTTP server. That protocol gets the connection before the handshake, so that
@@ -100,14 +67,13 @@ class HttpsProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._tls = _HttpsTransport(self._transport, self._certificate.context)
-        self._tls.set_protocol(self._protocol)
+        self._tls = TlsTransport(self._transport, self._certificate.context)
         self._protocol.connection_made(self._tls)
 
     def data_received(self, data: bytes) -> None:
         if self._handshake is not None:
             if data := self._tls.decrypt(data):
-                self._tls.get_protocol().data_received(data)
+                self._protocol.data_received(data)
         elif data.startswith(HANDSHAKE_RECORD):
             self._transport.pause_reading()
             self._handshake = asyncio.create_task(self._start_handshake(data))
@@ -123,25 +89,15 @@ class HttpsProtocol(asyncio.Protocol):
             self.data_received(client_hello)
 
     def pause_writing(self) -> None:
-        self._tls.get_protocol().pause_writing()
+        self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        self._tls.get_protocol().resume_writing()
+        self._protocol.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._handshake is not None:
             self._handshake.cancel()
-        self._tls.get_protocol().connection_lost(exc)
-
-
-class _HttpsTransport(TlsTransport):
-    """Has a protocol of its own, which uvicorn replaces when a request becomes a WebSocket."""
-
-    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        self._protocol = cast(asyncio.Protocol, protocol)
-
-    def get_protocol(self) -> asyncio.Protocol:
-        return self._protocol
+        self._protocol.connection_lost(exc)
 
 
 def _answer_plain_http(request: bytes) -> bytes:

@@ -1,0 +1,8 @@
+"""The parts of the node's HTTP server that are not the API: TLS, and the web app's port.
+
+Entry points: `https.py` for the user's certificate, and `webapp_proxy.py`, which forwards to the child of `webapp_process.py`.
+
+Invariants:
+- Only the node listens on the network. The web app has a Unix socket that only the node's user can open.
+- The web app learns a visitor's address from the node, never from a header of the visitor.
+"""

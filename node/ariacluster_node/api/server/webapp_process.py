@@ -1,0 +1,195 @@
+"""Run the web app as a child process, but only while somebody uses it: it needs more memory than the node."""
+
+import asyncio
+import contextlib
+import shutil
+import sys
+import tempfile
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+
+import msgspec
+import structlog
+
+from ariacluster_node.system.child_environment import child_environment
+
+log = structlog.get_logger()
+
+PACKAGE = "ariacluster_ui"
+
+SOCKET_PLACES = ("/tmp", "/dev/shm")
+"""Where the folder of the socket is made; the second is for a full disk. A socket's path has at most 108 bytes, so neither the
+data folder nor TMPDIR would do."""
+
+READY = "ready"
+"""The web app writes this line when it takes requests."""
+
+LOGGED_LINES = 5
+"""Number of its last lines to log when it fails."""
+
+MAX_LINE_BYTES = 8192
+
+
+class Timings(msgspec.Struct, frozen=True, kw_only=True):
+    """The pause after a failure doubles from `first_delay_s`, and starts there again after a run of `stable_run_s`."""
+
+    first_delay_s: float = 1.0
+    max_delay_s: float = 60.0
+    stable_run_s: float = 60.0
+    exit_timeout_s: float = 5.0
+    idle_timeout_s: float = 60.0
+    """The web app is stopped after this time without a request. An open tab has one all the time, its WebSocket."""
+
+
+class WebAppProcess:
+    """Starts `command` for the first request, and stops it after the last one.
+
+    The process gets `token` as a line on its standard input, because other users can read a command line.
+    """
+
+    def __init__(self, command: Sequence[str], timings: Timings | None = None, *, token: str = "") -> None:
+        self._command = command
+        self._token = token
+        self._timings = timings or Timings()
+        self._loop = asyncio.get_running_loop()
+        self._requests = 0
+        self._used_at = 0.0
+        self._is_wanted = asyncio.Event()
+        self._socket: asyncio.Future[str | None] = self._loop.create_future()
+        """The path of the socket while the web app runs, and None after a failure. Requests wait while it is pending."""
+
+    @contextlib.asynccontextmanager
+    async def in_use(self) -> AsyncIterator[str]:
+        """Wait for the web app, yield the path of its socket, and keep it running during the block.
+
+        Raises `ConnectionRefusedError` if it fails to start, and during the pause after a failure.
+        """
+        self._requests += 1
+        self._is_wanted.set()
+        try:
+            if (path := await asyncio.shield(self._socket)) is None:
+                raise ConnectionRefusedError
+            yield path
+        finally:
+            self._requests -= 1
+            self._used_at = self._loop.time()
+
+    async def run(self) -> None:
+        """Run until cancelled, and leave no process behind."""
+        pause = self._timings.first_delay_s
+        while True:
+            if self._socket.done():
+                self._socket = self._loop.create_future()
+            await self._is_wanted.wait()
+            since = self._loop.time()
+            last_lines: deque[str] = deque(maxlen=LOGGED_LINES)
+            try:
+                code = await self._run_process(last_lines)
+            except OSError as error:
+                code = None
+                last_lines.append(error.strerror or str(error))
+            if self._loop.time() - since >= self._timings.stable_run_s:
+                pause = self._timings.first_delay_s
+            if code == 0:
+                log.info("web app stopped until the next visitor")
+                continue
+            self._set_socket(None)
+            log.warning("web app exited", code=code, output=" ".join(last_lines), next_try_in=pause)
+            await asyncio.sleep(pause)
+            self._is_wanted.clear()
+            pause = min(self._timings.max_delay_s, pause * 2)
+
+    def _set_socket(self, path: str | None) -> None:
+        """Answer the requests that wait, and those that come later."""
+        if self._socket.done():
+            self._socket = self._loop.create_future()
+        self._socket.set_result(path)
+
+    async def _run_process(self, last_lines: deque[str]) -> int | None:
+        """Return the exit code, or 0 if the process was stopped because nobody used it."""
+        async with _private_folder() as folder:
+            path = f"{folder}/socket"
+            process = await asyncio.create_subprocess_exec(
+                *self._command,
+                f"--socket={path}",
+                stdin=asyncio.subprocess.PIPE,  # the web app exits when this closes, so also if the node is killed
+                stdout=asyncio.subprocess.DEVNULL,
+                stderr=asyncio.subprocess.PIPE,
+                env=child_environment(),
+                process_group=0,  # only the node gets a terminal's Ctrl-C, and then stops the web app
+            )
+            log.info("web app started", pid=process.pid)
+            assert process.stdin is not None
+            process.stdin.write(f"{self._token}\n".encode())
+            output = asyncio.create_task(self._follow_output(process, path, last_lines))
+            try:
+                while not self._is_idle():
+                    await asyncio.wait([output], timeout=self._timings.idle_timeout_s / 10)
+                    if output.done():
+                        return await process.wait() or None  # an exit that the node has not asked for is a failure
+                # No `await` lies between the check and this line, so no request goes to a process that is about to exit.
+                self._socket = self._loop.create_future()
+                self._is_wanted.clear()
+                return 0
+            finally:
+                output.cancel()
+                await asyncio.wait([output])
+                await self._terminate(process)
+
+    def _is_idle(self) -> bool:
+        is_unused = not self._requests and self._loop.time() - self._used_at >= self._timings.idle_timeout_s
+        return self._socket.done() and is_unused
+
+    async def _follow_output(self, process: asyncio.subprocess.Process, path: str, last_lines: deque[str]) -> None:
+        assert process.stderr is not None
+        async for line in _lines(process.stderr):
+            if line == READY:
+                self._set_socket(path)
+            else:
+                last_lines.append(line)
+                log.debug("web app", output=line)
+
+    async def _terminate(self, process: asyncio.subprocess.Process) -> None:
+        """Terminate the process, and kill it if that takes too long."""
+        with contextlib.suppress(ProcessLookupError):
+            if process.returncode is None:
+                process.terminate()
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(process.wait(), self._timings.exit_timeout_s)
+            if process.returncode is None:
+                process.kill()
+        await process.communicate()  # `wait` may return before the pipes are closed
+
+
+@contextlib.asynccontextmanager
+async def _private_folder() -> AsyncIterator[str]:
+    """Yield a new folder that only this user can enter, and delete it afterwards."""
+    usual_place, spare_place = SOCKET_PLACES
+    try:
+        folder = await asyncio.to_thread(tempfile.mkdtemp, prefix="ariacluster-ui-", dir=usual_place)
+    except OSError:
+        folder = await asyncio.to_thread(tempfile.mkdtemp, prefix="ariacluster-ui-", dir=spare_place)
+    try:
+        yield folder
+    finally:
+        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+
+
+async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
+    """Yield the lines of the stream, long ones in pieces."""
+    while text := await stream.read(MAX_LINE_BYTES):
+        for line in text.decode(errors="replace").splitlines():
+            if line.strip():
+                yield line.strip()
+
+
+def command(*, url: str, storage: str, names: Sequence[str] = (), loopback: bool = False) -> list[str]:
+    """Return the command line of the web app. `names` and `loopback`: see `KnownHosts`."""
+    return [
+        # -P: don't import modules from the current folder.
+        *(sys.executable, "-P", "-m", f"{PACKAGE}.main"),
+        f"--storage={storage}",
+        f"--url={url}",
+        *(f"--allow-host={name}" for name in names),
+        *(["--loopback"] if loopback else []),
+    ]

@@ -1,0 +1,230 @@
+"""Serve the web app's port: admit a visitor by address, and forward HTTP and WebSockets to the web app's process.
+
+Nothing is collected here. Each direction reads its next block only when the other side has taken the last one.
+The web app itself checks `Host`, `Origin` and logins.
+"""
+
+import asyncio
+import html
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from typing import Any, Protocol
+
+import h11
+import structlog
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from ariacluster.messages import LANGUAGE_COOKIE, choose_language, message, to_text
+from ariacluster.protocol.allowed_networks import Admission, is_this_machine
+from ariacluster.protocol.browser_headers import SECURITY_HEADERS
+from ariacluster.protocol.routes import SERVER_NAME
+from ariacluster_node.api import client_limits
+
+log = structlog.get_logger()
+
+CONNECTION_SHARE = 0.5
+"""The port's limit of connections, relative to that of the API. Each one needs a second socket, to the web app."""
+
+BLOCK_BYTES = 256 * 1024
+
+BLANK_TAB_S = 2.0
+"""A browser that has waited this long for the web app to start gets a page that says so."""
+
+RETRY_S = 3
+"""Time after which a browser asks again for a web app that has failed."""
+
+HOP_BY_HOP = frozenset({b"connection", b"keep-alive", b"te", b"transfer-encoding", b"upgrade"})
+"""Headers that describe one connection, and are not forwarded (RFC 9110, section 7.6.1)."""
+
+WAITING_PAGE = """<!doctype html>
+<html lang="{language}" style="color-scheme: light dark; font: 14px system-ui, sans-serif">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Aria Cluster</title>
+<main style="position: fixed; inset: 1em; display: grid; place-content: center">{text}</main>
+<script>setTimeout(() => location.reload(), {delay_ms})</script>
+"""
+
+WAITING_PAGE_POLICY = "script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src 'self'"
+
+
+class WebApp(Protocol):
+    """The part of `WebAppProcess` that the proxy uses."""
+
+    def in_use(self) -> AbstractAsyncContextManager[str]: ...
+
+
+def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awaitable[bool]]) -> web.Application:
+    """Return the application for the web app's port. While `is_private` returns true, it serves only this machine."""
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        address = request.remote or ""
+        if reason := admission.refusal(address):
+            if admission.should_log():
+                log.warning("request refused", address=address, path=request.path, reason=to_text(reason))
+            return _text_response(request, reason, 403)
+        if await is_private() and not is_this_machine(address):
+            return _text_response(request, message("security.private"), 403)
+        return await _forward_when_started(request, web_app)
+
+    async def leave_to_web_app(_: web.Request) -> None:
+        """The web app answers `Expect: 100-continue`, so that it can refuse an upload before it is sent."""
+
+    app = web.Application()
+    app.router.add_route("*", r"/{path:[\s\S]*}", handle, expect_handler=leave_to_web_app)
+    return app
+
+
+async def _forward_when_started(request: web.Request, web_app: WebApp) -> web.StreamResponse:
+    try:
+        async with asyncio.timeout(BLANK_TAB_S if _opens_page(request) else None) as start, web_app.in_use() as path:
+            start.reschedule(None)
+            reader, writer = await asyncio.open_unix_connection(path, limit=BLOCK_BYTES)
+            try:
+                return await _Exchange(request, reader, writer).run()
+            finally:
+                writer.transport.abort()
+    except TimeoutError:
+        return _waiting_page(request, "connection.starting", 200, delay_s=0)
+    except h11.LocalProtocolError:
+        return _text_response(request, message("request.invalid_http"), 400)
+    except (OSError, h11.RemoteProtocolError):
+        if _opens_page(request):
+            return _waiting_page(request, "connection.web_app_failed", 503, delay_s=RETRY_S)
+        return _text_response(request, message("connection.web_app_failed"), 503)
+
+
+class _Exchange:
+    """One request and its response, on a connection of their own to the web app."""
+
+    def __init__(self, request: web.Request, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._request = request
+        self._reader = reader
+        self._writer = writer
+        self._http = h11.Connection(h11.CLIENT)
+
+    async def run(self) -> web.StreamResponse:
+        """Raises `OSError` or an error of h11, but only before the response has begun."""
+        self._send(_forwarded_head(self._request))
+        # The web app may answer before it has read the body.
+        with _in_background(self._send_body()):
+            head = await self._receive_head()
+            response = web.StreamResponse(status=head.status_code, headers={"Server": SERVER_NAME})
+            for name, value in head.headers.raw_items():
+                if head.status_code == 101 or name.lower() not in HOP_BY_HOP:
+                    response.headers.add(name.decode(), value.decode(errors="replace"))
+            if "Upgrade" in self._request.headers:
+                response.force_close()  # aiohttp may read no further request from this connection
+            client_limits.set_authorized(self._request, head.status_code < 300)
+            try:
+                await (self._tunnel(response) if head.status_code == 101 else self._copy_body(response))
+            except (OSError, h11.RemoteProtocolError):
+                client_limits.abort_connection(self._request)  # the browser must not take a part for the whole
+            return response
+
+    def _send(self, event: h11.Event) -> None:
+        self._writer.write(self._http.send(event) or b"")
+
+    async def _send_body(self) -> None:
+        try:
+            if self._request.body_exists:
+                async for block in self._request.content.iter_any():
+                    self._send(h11.Data(block))
+                    await self._writer.drain()
+            self._send(h11.EndOfMessage())
+        except (OSError, HttpProcessingError, web.RequestPayloadError, h11.LocalProtocolError):
+            self._writer.close()  # otherwise the web app would wait for the rest
+
+    async def _receive(self) -> object:
+        while (event := self._http.next_event()) is h11.NEED_DATA:
+            self._http.receive_data(await self._reader.read(BLOCK_BYTES))
+        return event
+
+    async def _receive_head(self) -> h11.Response | h11.InformationalResponse:
+        while isinstance(head := await self._receive(), h11.Response | h11.InformationalResponse):
+            if head.status_code != 100:
+                return head
+            await self._request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        raise ConnectionResetError
+
+    async def _copy_body(self, response: web.StreamResponse) -> None:
+        await response.prepare(self._request)
+        while isinstance(event := await self._receive(), h11.Data):
+            await response.write(event.data)
+        await response.write_eof()
+
+    async def _tunnel(self, response: web.StreamResponse) -> None:
+        """Copy the bytes of a WebSocket in both directions, until one side closes it."""
+        visitor = client_limits.take_over(self._request)
+
+        async def copy_to_web_app() -> None:
+            with suppress(OSError):
+                while block := await visitor.read(BLOCK_BYTES):
+                    self._writer.write(block)
+                    await self._writer.drain()
+
+        await response.prepare(self._request)
+        with _in_background(copy_to_web_app()):
+            await self._request.writer.write(self._http.trailing_data[0])
+            while block := await self._reader.read(BLOCK_BYTES):
+                await self._request.writer.write(block)
+        if self._request.transport is not None:
+            self._request.transport.close()
+
+
+@contextmanager
+def _in_background(work: Coroutine[Any, Any, None]) -> Iterator[None]:
+    """Run `work` until the block ends. A `TaskGroup` would wrap the block's errors in a group."""
+    task = asyncio.create_task(work)
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
+def _forwarded_head(request: web.Request) -> h11.Request:
+    """Return the request as the web app gets it. Raises `h11.LocalProtocolError`.
+
+    The other `X-Forwarded-` headers stay, for a user's reverse proxy: they change only what this visitor gets.
+    """
+    # Limits and the delay after a wrong password go by this address, so a visitor must not choose it.
+    own = {b"x-forwarded-for": (request.remote or "").encode()}
+    if request.secure:
+        own[b"x-forwarded-proto"] = b"https"
+    if "Host" not in request.headers:  # HTTP/1.0, as some health checks use it
+        own[b"host"] = b""
+    if request.body_exists and request.content_length is None:
+        own[b"transfer-encoding"] = b"chunked"
+    if request.headers.get("Upgrade", "").lower() == "websocket":
+        own |= {b"connection": b"upgrade", b"upgrade": b"websocket"}
+    dropped = HOP_BY_HOP | own.keys()
+    kept = [(name, value) for name, value in request.raw_headers if name.lower() not in dropped]
+    target = request.raw_path.encode(errors="surrogateescape")
+    return h11.Request(method=request.method, target=target, headers=[*kept, *own.items()])
+
+
+def _opens_page(request: web.Request) -> bool:
+    """Files are below /ui/. A browser would save such a file, and keep showing the waiting page."""
+    wants_html = request.headers.get("Accept", "").startswith("text/html")
+    return request.method == "GET" and wants_html and not request.path.startswith("/ui/")
+
+
+def _language_of(request: web.Request) -> str:
+    return choose_language(request.cookies.get(LANGUAGE_COOKIE, ""), request.headers.get("Accept-Language", ""))
+
+
+def _text_response(request: web.Request, reason: str, status: int) -> web.Response:
+    text = to_text(reason, _language_of(request))
+    response = web.Response(text=f"{text}\n", status=status, headers=SECURITY_HEADERS | {"Server": SERVER_NAME})
+    response.force_close()
+    return response
+
+
+def _waiting_page(request: web.Request, key: str, status: int, *, delay_s: int) -> web.Response:
+    """Return a page with one sentence, which loads its address again after `delay_s`."""
+    language = _language_of(request)
+    text = html.escape(to_text(message(key), language))
+    page = WAITING_PAGE.format(language=language, text=text, delay_ms=1000 * delay_s)
+    headers = SECURITY_HEADERS | {"Server": SERVER_NAME}
+    headers["Content-Security-Policy"] += f"; {WAITING_PAGE_POLICY}"
+    return web.Response(text=page, status=status, content_type="text/html", headers=headers)
