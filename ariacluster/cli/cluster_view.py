@@ -24,7 +24,7 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
 from ariacluster.messages import to_text
-from ariacluster.protocol.resources import ClusterResource, NodeResource, StatusResource
+from ariacluster.protocol.resources import NodeResource, StatusResource
 
 FILES_MISSING = "with files missing"
 
@@ -138,29 +138,6 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
     return lines
 
 
-def cluster_details(cluster: ClusterResource, width: int) -> list[Text]:
-    """Return the details of the cluster, its missing nodes, and other clusters on the network."""
-    missing = ", ".join(plain(node.name) for node in cluster.missing)
-    others = [
-        f"{plain(other.id)}: {units.plural(other.members, 'member')} ({', '.join(map(plain, other.nodes))})"
-        for other in cluster.others
-    ]
-    facts = [
-        ("id", Text(plain(cluster.id))),
-        ("mode", Text("private" if cluster.private else plain(cluster.mode))),
-        ("members", Text(str(cluster.members))),
-        ("leader", Text(f"{LEADER} {plain(cluster.leader.name)}" if cluster.leader else "none right now")),
-        ("majority", Text("yes", style="green") if cluster.has_quorum else Text("lost")),
-        ("missing", Text(missing)),
-        *(("also found", Text(other, style="yellow")) for other in others),
-    ]
-    lines = [Text(plain(cluster.name), style="bold")]
-    for label, value in facts:
-        if value.plain:
-            lines.extend(indent_wrapped(Text(f"  {label:<11}  ", style="dim"), value, width))
-    return lines
-
-
 def cluster_problem_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the problems of the cluster, and those of nodes that they don't mention yet."""
     unmentioned = [node for node in nodes if not any(node.problem in problem for problem in status.problems)]
@@ -200,7 +177,7 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
 
 
 def mode_lines(status: StatusResource, width: int) -> list[Text]:
-    """Return who can use the cluster."""
+    """Return who can use the cluster, and its id."""
     if not status.cluster.id:  # it depends on the cluster that this node joins
         return []
     is_open = status.cluster.mode == "open"
@@ -211,7 +188,7 @@ def mode_lines(status: StatusResource, width: int) -> list[Text]:
     )
     if status.cluster.private:
         text = "private: only this machine and the members can use this node"
-    return flow([Text(text, style="dim")], width, indent=2)
+    return flow([Text(text, style="dim"), Text(f"id {plain(status.cluster.id)}", style="dim")], width, indent=2)
 
 
 def status_line(status: StatusResource) -> Text:
@@ -290,7 +267,7 @@ def drain_warnings(node: NodeResource) -> list[str]:
     """Return what speaks against switching off a node that is draining, and what to do about it."""
     if node.drain_until is None or node.stays_drained or node.status == "offline":
         return []
-    advice = ["To keep a download within reach: ariacluster task move ID --to NODE"] if node.only_copies else []
+    advice = ["To keep a download within reach: ariacluster move ID --to NODE"] if node.only_copies else []
     return [*map(to_text, node.stop_warnings), *advice]
 
 

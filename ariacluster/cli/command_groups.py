@@ -49,6 +49,9 @@ COMPLETION_VARIABLE = "_ARIACLUSTER_COMPLETE"
 
 GLOBAL_OPTIONS = frozenset({"output", "url", "debug", "help"})
 
+FILTER_SECTION = "Filter"
+"""The title of the options that select downloads."""
+
 
 class Invocation:
     """The global options of one run of the program."""
@@ -90,7 +93,8 @@ class CommandWithSections(TyperCommand):
                 usage, text = record
                 name = usage if is_option else usage.partition(" <")[0]
                 sections.setdefault(title, []).append((name, text.replace("x>=", "at least ")))
-        for title, rows in sorted(sections.items(), key=lambda section: section[0] == "Global options"):
+        last = {FILTER_SECTION: 1, "Global options": 2}
+        for title, rows in sorted(sections.items(), key=lambda section: last.get(section[0], 0)):
             if rows:
                 with formatter.section(title):
                     formatter.write_dl(rows)
@@ -109,7 +113,7 @@ class GroupWithSuggestions(TyperGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Wrap the summaries, which Typer would cut."""
-        rows = [(name, one.get_short_help_str(limit=200)) for name, one in self.commands.items() if not one.hidden]
+        rows = [(name, command.get_short_help_str(limit=200)) for name, command in self.commands.items()]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
 
@@ -125,7 +129,7 @@ class GroupWithSuggestions(TyperGroup):
 Work = Callable[..., Awaitable[int | None]]
 
 
-def command(app: typer.Typer, name: str, *, examples: list[str], hidden: bool = False) -> Callable[[Work], Work]:
+def command(app: typer.Typer, name: str, *, examples: list[str]) -> Callable[[Work], Work]:
     """Register a coroutine function `work(invocation, …)` as a command. It returns the exit code; None means 0."""
 
     def register(work: Work) -> Work:
@@ -150,7 +154,7 @@ def command(app: typer.Typer, name: str, *, examples: list[str], hidden: bool = 
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__doc__ = work.__doc__
-        app.command(name, cls=CommandWithSections, hidden=hidden, epilog=example_text(examples))(run)
+        app.command(name, cls=CommandWithSections, epilog=example_text(examples))(run)
         return work
 
     return register
@@ -168,17 +172,16 @@ def group_callback(
 class LazyCommand(TyperCommand):
     """A command whose module in `cli/commands` is imported when it is called. Until then only its summary is known."""
 
-    def __init__(self, name: str, *, module: str, help: str = "", hidden: bool = False) -> None:
-        super().__init__(name, help=help, hidden=hidden, rich_markup_mode=None)
+    def __init__(self, name: str, *, module: str, help: str = "") -> None:
+        super().__init__(name, help=help, rich_markup_mode=None)
         self._module = module
 
     @cached_property
     def command(self) -> Any:
-        """The real command or command group. A shortcut such as `ls` is in the group that has the module's name."""
+        """The real command or command group."""
         app = typer.Typer(rich_markup_mode=None)
         importlib.import_module(f"ariacluster.cli.commands.{self._module}").add_to(app)
-        commands: dict[Any, Any] = dict(typer.main.get_group(app).commands)
-        return commands.get(self.name) or commands["task"].commands[self.name]
+        return typer.main.get_group(app).commands[self.name or ""]
 
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         """Parse the arguments with the real command, which the returned context then runs."""
@@ -203,7 +206,7 @@ def program() -> typer.Typer:
 
 
 def group(name: str, help: str, examples: list[str]) -> typer.Typer:
-    """Return a command group, e.g. `task`."""
+    """Return a command group, e.g. `node`."""
     app = typer.Typer(
         cls=GroupWithSuggestions, name=name, help=help, epilog=example_text(examples), rich_markup_mode=None
     )

@@ -4,16 +4,17 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Any, NamedTuple
 
 import typer
 import typer.main
 from typer.core import TyperGroup
 
+from ariacluster.cli.aliases import expand
 from ariacluster.cli.command_groups import (
     COMPLETION_VARIABLE,
-    CommandWithSections,
     DebugOption,
+    GroupWithSuggestions,
     LazyCommand,
     OutputOption,
     UrlOption,
@@ -24,59 +25,122 @@ from ariacluster.cli.command_groups import (
 from ariacluster.cli.safe_text import use_ascii_fallbacks
 
 EXAMPLES = [
-    "ariacluster up                                        # start a node on this machine",
-    "ariacluster add --watch https://example.org/disk.iso  # download a file and show the progress",
-    "ariacluster status                                    # the nodes and what they do",
-    "ariacluster task --help                               # what you can do with downloads",
+    "ariacluster up                                     # start a node",
+    "ariacluster add -w https://example.org/debian.iso  # download, show progress",
+    "ariacluster get debian.iso                         # save it here",
+    "ariacluster add --help                             # a command's options",
 ]
 
-ALIASES = "The commands of the original Aria Cluster still work: create (add), tasks (task ls) and workers (node ls)."
+MORE_COMMANDS = (
+    "`ariacluster help --all` lists all commands: also those to watch, move and share downloads, log in to a server, "
+    "open the web app, start a node at boot, and find problems."
+)
 
-COMMANDS = {
-    "up": "Start a node on this machine.",
-    "join": "Join the cluster of another machine.",
-    "ui": "Open the web app as the owner, with a link that works once.",
-    "status": "Show the leader, the nodes and the number of tasks.",
-    "add": "Add downloads: one task per URL, file or line of a list.",
-    "task": "List, follow and change downloads.",
-    "group": "List and update folders, models and named lists of links.",
-    "node": "List, drain, configure and remove nodes.",
-    "events": "Show the history of the cluster, and new events.",
-    "settings": "Show and change the settings of the cluster.",
-    "cluster": "Show, lock or recover the cluster.",
-    "token": "Create and revoke the tokens of a locked cluster.",
-    "service": "Run a node with systemd.",
-    "doctor": "Find problems with this machine and its network.",
-    "completion": "Print the completion script for a shell.",
+SHELLS = ("bash", "zsh", "fish")
+
+
+class Entry(NamedTuple):
+    module: str
+    """In `cli/commands`."""
+    summary: str
+    """The first paragraph of the command's help. It is repeated here, so that `--help` imports no command."""
+
+
+SECTIONS = {
+    "Downloads": {
+        "add": Entry("add", "Download files, folders, models and torrents."),
+        "ls": Entry("ls_show_watch", "List the downloads."),
+        "show": Entry("ls_show_watch", "Show the details of downloads, and where their files are."),
+        "watch": Entry("ls_show_watch", "Show the progress of downloads until they finish."),
+        "get": Entry("get_share", "Save the files of downloads on this machine."),
+        "pause": Entry("actions", "Pause downloads."),
+        "resume": Entry("actions", "Resume paused downloads."),
+        "retry": Entry("actions", "Try failed or canceled downloads again."),
+        "cancel": Entry("actions", "Stop downloads and delete their partial files."),
+        "edit": Entry("actions", "Change the options of downloads."),
+        "rm": Entry("actions", "Remove downloads from the list, or also delete their files."),
+        "sync": Entry("sync", "Download what is new in folders and models."),
+        "move": Entry("actions", "Move downloads to another node."),
+        "copy": Entry("actions", "Copy finished downloads to another node."),
+        "share": Entry("get_share", "Create a link to a download, for a phone or another person."),
+        "verify": Entry("verify", "Check that finished files are intact."),
+        "relink": Entry("actions", "Give a download a new link."),
+        "login": Entry("actions", "Give failed downloads a password, token or cookie."),
+    },
+    "Nodes and cluster": {
+        "up": Entry("up_doctor", "Start a node on this machine."),
+        "join": Entry("join", "Join the cluster of another node."),
+        "ui": Entry("ui", "Open the web app as the owner, with a link that works once."),
+        "status": Entry("status", "Show the nodes, what they do, and any problems."),
+        "events": Entry("events", "Show the history of the cluster, and new events."),
+        "doctor": Entry("up_doctor", "Find problems with this machine and its network."),
+        "node": Entry("node", "Show, limit, drain and remove nodes."),
+        "settings": Entry("settings", "Show or change settings, such as the speed limit."),
+        "cluster": Entry("cluster", "Set a password, invite a node, or recover the cluster."),
+        "token": Entry("token", "Create and revoke the tokens of a locked cluster."),
+        "service": Entry("service", "Start a node at boot, with systemd."),
+    },
 }
-"""The first paragraph of each command's help. It is repeated here, so that `--help` imports no command."""
+"""All commands, by their section in the help."""
 
-SHORTCUTS = {
-    "ls": "List downloads",
-    "pause": "Pause downloads",
-    "resume": "Resume downloads",
-    "get": "Save a download on this machine",
-    "rm": "Remove downloads",
-}
-"""Commands of `task` that also work without this word."""
-
-MODULES = {"up": "up_doctor", "doctor": "up_doctor", "task": "ls_show_watch", "group": "sync"}
-"""These share the module `up_doctor`. Every other command has a module of its name in `cli/commands`."""
-
-HIDDEN = {"create": "add", "tasks": "ls_show_watch", "workers": "node"}
-"""Aliases and their modules."""
+FIRST_PAGE = frozenset(
+    {"add", "ls", "show", "get", "pause", "resume", "retry", "edit", "rm", "sync"}
+    | {"up", "status", "node", "settings", "cluster"}
+)
+"""The commands that `--help` lists."""
 
 
-def print_version() -> None:
-    from ariacluster import __version__
+class Program(GroupWithSuggestions):
+    """The top level, which accepts aliases and has a short help page."""
 
-    typer.echo(f"ariacluster {__version__}")
+    lists_all = False
+    """Whether the help lists all commands."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, expand(args))
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """List the commands before the options, which few people need."""
+        for title, entries in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([row for name in entries for row in self._rows(name)])
+        with formatter.section("Options"):
+            formatter.write_dl([record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))])
+
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+        formatter.write_paragraph()
+        formatter.write_text(example_text(EXAMPLES))
+        if not self.lists_all:
+            formatter.write_paragraph()
+            formatter.write_text(MORE_COMMANDS)
+
+    def _rows(self, name: str) -> list[tuple[str, str]]:
+        """Return the lines of the help for a command, or for its subcommands."""
+        lazy: Any = self.commands[name]
+        if not self.lists_all:
+            return [(name, lazy.help)] if name in FIRST_PAGE else []
+        subcommands = getattr(lazy.command, "commands", {})
+        rows = [(f"{name} {word}", command.get_short_help_str(limit=200)) for word, command in subcommands.items()]
+        return rows or [(name, lazy.help)]
 
 
-def _version_option(ctx: typer.Context, requested: bool) -> None:
-    if requested and not ctx.resilient_parsing:  # completion parses the line, too
-        print_version()
+def _print_version(ctx: typer.Context, requested: bool) -> None:
+    if requested and not ctx.resilient_parsing:  # Completion parses the line, too.
+        from ariacluster import __version__
+
+        typer.echo(f"ariacluster {__version__}")
         raise typer.Exit
+
+
+def _print_completion_script(ctx: typer.Context, shell: str | None) -> None:
+    if shell is None or ctx.resilient_parsing:
+        return
+    if shell not in SHELLS:
+        raise typer.BadParameter(f"Unknown shell {shell!r}. Valid shells: {', '.join(SHELLS)}.")
+    from typer.completion import get_completion_script  # type: ignore[attr-defined]
+
+    typer.echo(get_completion_script(prog_name="ariacluster", complete_var=COMPLETION_VARIABLE, shell=shell))
+    raise typer.Exit
 
 
 def common(
@@ -84,31 +148,34 @@ def common(
     output: OutputOption = None,
     url: UrlOption = None,
     debug: DebugOption = False,
+    completion: Annotated[
+        str | None,
+        typer.Option(
+            "--completion",
+            metavar="SHELL",
+            callback=_print_completion_script,
+            autocompletion=lambda: SHELLS,
+            help="Print the script that completes commands and names in bash, zsh or fish.",
+        ),
+    ] = None,
     version: Annotated[
-        bool, typer.Option("--version", callback=_version_option, is_eager=True, help="Show the version and exit.")
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit.")
     ] = False,
 ) -> None:
-    """One download queue for all machines of a network. Every node accepts every command."""
+    """One download list for all machines of a network. Each runs a node, and every node accepts every command."""
     group_callback(ctx, output, url, debug)
 
 
-def build() -> TyperGroup:
-    """Return the whole command line."""
+def build(*, lists_all: bool = False) -> TyperGroup:
+    """Return the whole command line. `lists_all`: its help lists all commands."""
     app = program()
-    epilog = f"{example_text(EXAMPLES)}\n\n{ALIASES}"
-    app.callback(invoke_without_command=True, epilog=epilog)(common)
+    app.callback(cls=Program, invoke_without_command=True)(common)
     root = typer.main.get_group(app)
-    for name, summary in COMMANDS.items():
-        root.add_command(LazyCommand(name, module=MODULES.get(name, name), help=summary))
-        if name == "add":
-            for shortcut, text in SHORTCUTS.items():
-                root.add_command(
-                    LazyCommand(shortcut, module="ls_show_watch", help=f"{text} (short for `task {shortcut}`).")
-                )
-    version_help, version_example = "Show the version of this program.", example_text(["ariacluster version"])
-    root.add_command(CommandWithSections("version", callback=print_version, help=version_help, epilog=version_example))
-    for name, module in HIDDEN.items():
-        root.add_command(LazyCommand(name, module=module, hidden=True))
+    assert isinstance(root, Program)
+    root.lists_all = lists_all
+    for entries in SECTIONS.values():
+        for name, entry in entries.items():
+            root.add_command(LazyCommand(name, module=entry.module, help=entry.summary))
     return root
 
 
@@ -124,14 +191,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line with `arguments` (default: those of the process) and return the exit code."""
     use_ascii_fallbacks()
     arguments = list(sys.argv[1:] if arguments is None else arguments)
-    if arguments[:1] == ["help"]:
+    lists_all = set(arguments) - {"help", "--help", "-h"} in ({"--all"}, {"-a"})
+    if lists_all:
+        arguments = ["--help"]
+    elif arguments[:1] == ["help"]:
         arguments = [*arguments[1:], "--help"]
     if COMPLETION_VARIABLE in os.environ:
         typer.main.get_install_completion_arguments()  # Typer registers its shells only when it creates these options
         if "COMP_WORDS" in os.environ:
             _rejoin_bash_words()
     try:
-        build()(args=arguments, prog_name="ariacluster", complete_var=COMPLETION_VARIABLE)
+        build(lists_all=lists_all)(args=arguments, prog_name="ariacluster", complete_var=COMPLETION_VARIABLE)
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else 1
     return 0

@@ -27,11 +27,13 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
+from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE
+from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 
 SMOOTHING = 0.25
@@ -351,12 +353,13 @@ async def watch_tasks(
     return await _watch(invocation, client, Watch(client, tasks, targets=targets), document)
 
 
-async def watch_all(invocation: Invocation, client: NodeClient) -> int:
-    """Follow all unfinished tasks until they finish and return the exit code."""
-    watch = Watch(client, everything=True)
+async def watch_matching(invocation: Invocation, client: NodeClient, matching: TaskFilter) -> int:
+    """Follow the matching tasks, also new ones, until they finish and return the exit code."""
+    watch = Watch(client, matching=matching)
     code = await _watch(invocation, client, watch)
     if not watch.tasks:
-        invocation.output.note("No unfinished tasks.")
+        description = describe_filter(matching)
+        invocation.output.note(f"Nothing to watch ({description})." if description else "Nothing is downloading.")
     return code
 
 
@@ -368,13 +371,13 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch, docum
         ids = [task.id for task in watch.unfinished]
         is_off_path = sys.argv[0].endswith("/ariacluster") and not shutil.which("ariacluster")
         program = sys.argv[0] if is_off_path else "ariacluster"
-        again = " ".join([program, "task watch", *(ids if len(ids) <= MAX_IDS else [])])
+        again = " ".join([program, "watch", *(ids if len(ids) <= MAX_IDS else [])])
         if TEMPORARY_NODE not in os.environ:
             output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
     for task in watch.tasks.values():
         if task.id not in watch.gone and (missed := sorted(watch.missed_nodes(task))):
-            copy = f"ariacluster task copy {task.id} --to {shlex.quote(missed[0])}"
+            copy = f"ariacluster copy {task.id} --to {shlex.quote(missed[0])}"
             output.say(
                 f"{plain(task.name)} is completed, but not on {plain(' or '.join(missed))}. To get it there: {copy}"
             )

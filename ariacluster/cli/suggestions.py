@@ -21,6 +21,10 @@ SYNONYMS = {
     "log": "events",
     "logs": "events",
     "history": "events",
+    "progress": "watch",
+    "update": "sync",
+    "nodes": "node",
+    "trust": "login",
 }
 """Commands of other programs, and their names here."""
 
@@ -30,9 +34,11 @@ def suggest(ctx: Any, word: str) -> list[str]:
     root = ctx.find_root()
     if "://" in word or word.startswith("magnet:"):
         return [f"{root.command_path} add URL"]
-    own = [f"{ctx.command_path} {name}" for name, command in ctx.command.commands.items() if not command.hidden]
+    own = [f"{ctx.command_path} {name}" for name in ctx.command.commands]
     everywhere = list(_paths(root.command, root.command_path))
     word = SYNONYMS.get(word.lower(), word.lower())
+    if word == "ls" and f"{ctx.command_path} status" in own and ctx is not root:
+        word = "status"
     for similarity in (1.0, 0.7):
         for paths in (own, everywhere):
             if names := get_close_matches(word, [path.split()[-1] for path in paths], n=1, cutoff=similarity):
@@ -42,6 +48,5 @@ def suggest(ctx: Any, word: str) -> list[str]:
 
 def _paths(group: Any, path: str) -> Iterator[str]:
     for name, command in getattr(group, "commands", {}).items():
-        if not command.hidden:
-            yield f"{path} {name}"
-            yield from _paths(getattr(command, "command", command), f"{path} {name}")
+        yield f"{path} {name}"
+        yield from _paths(getattr(command, "command", command), f"{path} {name}")

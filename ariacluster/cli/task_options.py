@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ariacluster import units
+from ariacluster.cli.command_groups import FILTER_SECTION
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
@@ -56,7 +57,7 @@ async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to")
         raise typer.BadParameter("Several nodes run on this machine. Name one of them.", param_hint=hint)
     raise typer.BadParameter(
         "No node of the cluster stores files on this machine. Start one with `ariacluster up`, or fetch the files "
-        "later with `ariacluster task get`.",
+        "later with `ariacluster get`.",
         param_hint=hint,
     )
 
@@ -71,20 +72,45 @@ StateOption = Annotated[
     typer.Option(
         "--status",
         metavar="STATUS",
-        help="Only tasks with these statuses, separated by commas; also 'unfinished', or 'attention' for those that need you.",
+        help="Downloads with a status such as failed, paused or completed; also 'unfinished', or 'attention' for those "
+        "that need you. Separate several by commas.",
         autocompletion=_complete_states,
+        rich_help_panel=FILTER_SECTION,
     ),
 ]
 NodeOption = Annotated[
-    str | None, typer.Option("--node", metavar="NODE", help="Only tasks on this node.", autocompletion=complete_nodes)
+    str | None,
+    typer.Option(
+        "--node",
+        metavar="NODE",
+        help="Downloads on this node.",
+        autocompletion=complete_nodes,
+        rich_help_panel=FILTER_SECTION,
+    ),
 ]
 TagOption = Annotated[
     list[str] | None,
-    typer.Option("--tag", metavar="KEY[=VALUE]", help="Only tasks with this tag.", autocompletion=complete_tags),
+    typer.Option(
+        "--tag",
+        metavar="KEY[=VALUE]",
+        help="Downloads with this tag.",
+        autocompletion=complete_tags,
+        rich_help_panel=FILTER_SECTION,
+    ),
 ]
 SearchOption = Annotated[
     str | None,
-    typer.Option("--search", "-s", metavar="TEXT", help="Only tasks with this text in name or link."),
+    typer.Option(
+        "--search",
+        "-s",
+        metavar="TEXT",
+        help="Downloads with this text in name or link.",
+        rich_help_panel=FILTER_SECTION,
+    ),
+]
+AllOption = Annotated[
+    bool,
+    typer.Option("--all", "-a", help="All downloads to which the command applies.", rich_help_panel=FILTER_SECTION),
 ]
 ExcludeOption = Annotated[
     list[str] | None, typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.")
@@ -128,7 +154,7 @@ def states_of(values: Iterable[str]) -> list[str]:
 
 def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, search: str | None) -> TaskFilter:
     """Return the filter of these options. A blank one is an error: an unset shell variable must not select all tasks."""
-    tags = [one for value in tag or [] for one in value.split(",")]
+    tags = [part for value in tag or [] for part in value.split(",")]
     given = [("--node", node), ("--search", search), *(("--tag", tag) for tag in tags)]
     for option, value in given:
         if value is not None and not value.strip():

@@ -1,17 +1,39 @@
-"""Find the tasks that the user names, and choose those that a list shows."""
+"""Find the tasks that the user selects by name or by a filter, run a command on each, and choose those that a list shows."""
 
+import inspect
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from typing import Annotated, Any, NamedTuple, TypeVar
 
+import typer
 from msgspec.structs import replace
 
+from ariacluster.cli.command_groups import Invocation, Work
+from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.output import Output, exit_code
+from ariacluster.cli.prompt import confirm_or_exit
+from ariacluster.cli.task_options import (
+    AllOption,
+    NodeOption,
+    SearchOption,
+    StateOption,
+    TagOption,
+    describe_filter,
+    filter_of,
+)
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict, NoQuorum, TaskNotFound
+from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NoQuorum, TaskNotFound
 from ariacluster.domain.task import ATTENTION, FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
+from ariacluster.units import plural
+
+T = TypeVar("T")
+
+NAMES_OR_FILTER = "Give either names or a filter, not both."
 
 MAX_CANDIDATES = 5
 """Tasks that the error for an ambiguous name lists."""
@@ -24,6 +46,140 @@ _BY_RELEVANCE: list[tuple[Sequence[str], str]] = [
     (sorted(FINAL), "-updated"),
 ]
 """States, and the sort key within them."""
+
+
+NamesArgument = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="NAME",
+        help="Names or ids from `ariacluster ls`; - reads them from stdin. Or use a filter instead.",
+        autocompletion=complete_tasks,
+    ),
+]
+
+
+class Selection(NamedTuple):
+    """The downloads that a command is about."""
+
+    names: list[str]
+    """Names and ids as they were typed; empty with a filter."""
+    matching: TaskFilter
+    """Applies if there are no names."""
+
+    @property
+    def is_single(self) -> bool:
+        """Whether it can only be one download. `-o json` then prints an object instead of a list."""
+        return len(self.names) == 1 and self.names != ["-"]
+
+
+def with_selection(*, default_is_all: bool = False, not_both: str = NAMES_OR_FILTER) -> Callable[[Work], Work]:
+    """Give a command `work(invocation, selection, …)` the names and the filter options that make up its `Selection`."""
+
+    def decorate(work: Work) -> Work:
+        async def run(
+            invocation: Invocation,
+            *,
+            names: NamesArgument = None,
+            everything: AllOption = False,
+            state: StateOption = None,
+            node: NodeOption = None,
+            tag: TagOption = None,
+            search: SearchOption = None,
+            **options: Any,
+        ) -> int | None:
+            matching = filter_of(state, node, tag, search)
+            has_filter = everything or matching != TaskFilter()
+            if names and has_filter:
+                raise typer.BadParameter(not_both, param_hint="NAME")
+            if not (names or has_filter or default_is_all):
+                raise typer.BadParameter(
+                    "Name downloads, or select them with `--all`, `--status`, `--node`, `--tag` or `--search`.",
+                    param_hint="NAME",
+                )
+            return await work(invocation, Selection(names or [], matching), **options)
+
+        shared = list(inspect.signature(run).parameters.values())[:-1]
+        own = list(inspect.signature(work).parameters.values())[2:]
+        parameters = [*shared, *(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own)]
+        # typer reads the options from the signature.
+        run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+        run.__doc__ = work.__doc__
+        return run
+
+    return decorate
+
+
+async def select(
+    output: Output,
+    client: NodeClient,
+    selection: Selection,
+    *,
+    applies: Callable[[TaskResource], object] = lambda task: True,
+    needs_files: bool = False,
+    question: str = "",
+    yes: bool = False,
+) -> dict[str, str]:
+    """Return the ids of the selected tasks, each with the name that an error gives it.
+
+    A filter selects only tasks to which the command `applies`, and then asks the `question`, in which `{}` stands for
+    them. `needs_files`: see `resolve_name`.
+    """
+    if selection.names:
+        # Resolve all names first: once a task is removed, an ambiguous name would mean the other one.
+        refs = read_references(selection.names)
+        return {await resolve_name(client, ref, needs_files=needs_files): ref for ref in refs}
+    found = {task.id: task.name async for task in client.each_matching(selection.matching) if applies(task)}
+    description = describe_filter(selection.matching)
+    if not found:
+        output.note(f"This applies to no download ({description})." if description else "This applies to no download.")
+    elif question:
+        confirm_or_exit(output, [], question.replace("{}", describe_selected(len(found), description), 1), yes)
+    return found
+
+
+def describe_selected(count: int, description: str) -> str:
+    """Return a phrase such as `3 downloads (failed, on nas)`."""
+    return f"{plural(count, 'download')} ({description})" if description else plural(count, "download")
+
+
+async def for_each(
+    output: Output,
+    targets: Mapping[str, str],
+    run: Callable[[str], Awaitable[T]],
+    arguments: Mapping[str, str] | None = None,
+) -> tuple[list[T], int]:
+    """Run a command on each task from `select`, and return the results and the exit code.
+
+    An error doesn't stop the rest, unless no node or no leader is reachable. `arguments`: see `Output.problem`.
+    """
+    results = []
+    code: int = ExitCode.DONE
+    for position, (task_id, name) in enumerate(targets.items(), start=1):
+        try:
+            results.append(await run(task_id))
+        except AriaClusterError as error:
+            output.problem(error, about={"id": name}, arguments=arguments)
+            code = exit_code(error)
+            if error.code == "not_reached" or isinstance(error, NoLeader):
+                if rest := len(targets) - position:
+                    output.note(f"Skipped the remaining {plural(rest, 'download')}.")
+                break
+    return results, code
+
+
+def print_json(output: Output, selection: Selection, results: Sequence[object]) -> None:
+    """With `-o json`, print the result for a single name, or else the list of results."""
+    if output.format != "json":
+        return
+    if not selection.is_single:
+        output.document(results)
+    elif results:
+        output.document(results[0])
+
+
+def has_files(task: TaskResource) -> bool:
+    """Return whether a task is finished, and its files still exist."""
+    return bool(task.locations)
 
 
 def read_references(arguments: Iterable[str]) -> list[str]:

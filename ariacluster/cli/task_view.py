@@ -130,8 +130,8 @@ def _file_choice(task: TaskResource, live: LiveResource, width: int) -> list[Tex
         *lines,
         *_more(live.file_count - len(live.files), "file"),
         Text(),
-        Text(f"To choose: ariacluster task edit {task.id} --option select-file=1,3-5"),
-        Text(f"To start:  ariacluster task resume {task.id}"),
+        Text(f"To choose: ariacluster edit {task.id} --option select-file=1,3-5"),
+        Text(f"To start:  ariacluster resume {task.id}"),
     ]
 
 
@@ -249,8 +249,8 @@ def reason_text(task: TaskResource) -> str:
         error = task.error_message or task.reason
         return f"needs a new link: {error}" if task.needs_link and not (task.login_host or task.needs_login) else error
     if task.attention == Trouble.CHOICE:
-        return f"choose its files: ariacluster task show {task.id}"
-    if task.reason_code.startswith("placement."):  # `task show` says why its node was chosen
+        return f"choose its files: ariacluster show {task.id}"
+    if task.reason_code.startswith("placement."):  # `show` says why its node was chosen
         return ""
     return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.", "sync.")) else task.reason
 
@@ -272,20 +272,23 @@ def next_steps(task: TaskResource) -> list[str]:
     """Return the commands that may repair a failed task, each with its purpose."""
     if task.group and task.status == "failed" and task.group.files_by_status.get("failed"):
         return [
-            f"see why: ariacluster group show {task.id} --status failed",
-            f"try these files again: ariacluster task retry {task.id}",
+            f"see why: ariacluster show {task.id} --files failed",
+            f"try these files again: ariacluster retry {task.id}",
         ]
     if task.login_host:
-        hosts = shlex.join(task.hosts_to_trust)
-        return [f"if you trust this host: ariacluster task trust {task.id} {hosts} --user NAME"]
-    steps = [f"add a new link: ariacluster task relink {task.id} URL"] if task.needs_link else []
+        return [f"if you trust this host: ariacluster login {_login_arguments(task)} --user NAME"]
+    steps = [f"add a new link: ariacluster relink {task.id} URL"] if task.needs_link else []
     if task.needs_login:
         # A site with a login page doesn't take a password from the request.
         login = "--header 'Cookie: NAME=VALUE'" if task.can_keep else "--user NAME"
-        steps.insert(0, f"log in: ariacluster task trust {shlex.join([task.id, *task.hosts_to_trust])} {login}")
+        steps.insert(0, f"log in: ariacluster login {_login_arguments(task)} {login}")
     if task.is_folder_link:
         steps = [f"download the folder: ariacluster add --recursive {shlex.join(task.urls[:1])}"]
-    return [*steps, f"or keep it anyway: ariacluster task keep {task.id}"] if task.can_keep else steps
+    return [*steps, f"or keep it anyway: ariacluster retry --keep {task.id}"] if task.can_keep else steps
+
+
+def _login_arguments(task: TaskResource) -> str:
+    return shlex.join([task.id, *(word for host in task.hosts_to_trust for word in ("--host", host))])
 
 
 def locations(task: TaskResource) -> list[str]:

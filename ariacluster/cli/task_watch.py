@@ -1,4 +1,4 @@
-"""`task watch` and `add --watch`: poll tasks until they finish. `progress_view` draws them."""
+"""`watch` and `add --watch`: poll tasks until they finish. `progress_view` draws them."""
 
 import asyncio
 import time
@@ -8,10 +8,13 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.messages import to_text
+from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import SERVER_WAITS, NodeResource, TaskResource
 
 POLL_INTERVAL_S = 0.5
@@ -91,7 +94,7 @@ class View(Protocol):
 
 
 class Watch:
-    """The tasks being followed: given ones, or with `everything` all unfinished ones.
+    """The tasks being followed: given ones, or those `matching` a filter, by default the unfinished ones.
 
     Paused tasks are only followed if they were given: they may stay paused forever.
     `targets`: by task id, the `deliver_to` of the user's own request. A task may be completed for others before that.
@@ -102,14 +105,14 @@ class Watch:
         client: NodeClient,
         tasks: Iterable[TaskResource] = (),
         *,
-        everything: bool = False,
+        matching: TaskFilter | None = None,
         targets: Mapping[str, str] | None = None,
     ) -> None:
         self._client = client
         self._targets = dict(targets or {})
         self._nodes: list[NodeResource] = []
         self._first_url = client.url
-        self._everything = everything
+        self._matching = matching
         self._reported: dict[str, tuple[object, ...]] = {}
         self._misses: dict[str, int] = {}
         self._unreported = list(tasks)
@@ -146,8 +149,9 @@ class Watch:
             return self.changes(seen), []
         wanted = {task.id for task in self.unfinished}
         seen = []
-        if self._everything:
-            seen = [task async for task in self._client.each_task(states=ACTIVE_STATES)]
+        if self._matching is not None:
+            matching = replace(self._matching, status=self._matching.status or list(ACTIVE_STATES))
+            seen = [task async for task in self._client.each_matching(matching)]
             wanted -= {task.id for task in seen}
         found = await self._client.tasks_by_id(wanted) if wanted else {}
         seen.extend(found.values())
@@ -209,7 +213,7 @@ class Watch:
     def is_done(self, task: TaskResource) -> bool:
         if any(transfer.node.name in self.missed_nodes(task) for transfer in task.transfers):
             return False  # The target is asleep or full, and gets the files later.
-        return is_finished(task) or (self._everything and task.status == TaskState.PAUSED)
+        return is_finished(task) or (self._matching is not None and task.status == TaskState.PAUSED)
 
     def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
         """Return those of the tasks that the view has to report."""

@@ -482,6 +482,10 @@ class NodeClient:
                 return
             page = await self.page(next_page=page.next_page)
 
+    def each_matching(self, matching: TaskFilter) -> AsyncIterator[TaskResource]:
+        """Like `each_task`, with the status, node, tags and text of a filter."""
+        return self.each_task(states=matching.status, node=matching.node or "", tags=matching.tag, q=matching.q)
+
     async def tasks_by_id(self, ids: Iterable[str]) -> dict[str, TaskResource]:
         """Return the tasks with these complete ids. Removed tasks are missing from the result."""
         wanted = list(ids)

@@ -173,12 +173,12 @@ async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series
     async with swarm(series, tmp_path / "swarm", hybrid=True) as seeded:
         await run("add", "--choose-files", seeded.url)
         [task] = await until(waiting, "the files are known", timeout=30)
-        rows = [line.split() for line in (await run("task", "show", task)).splitlines() if "[x]" in line]
+        rows = [line.split() for line in (await run("show", task)).splitlines() if "[x]" in line]
         assert len(rows) == 130
         [number] = (row[0] for row in rows if row[-1].endswith("S5E13.mkv"))
-        await run("task", "edit", task, "--option", f"select-file={number}")
-        await run("task", "resume", task)
-        await run("task", "watch", task)
+        await run("edit", task, "--option", f"select-file={number}")
+        await run("resume", task)
+        await run("watch", task)
     assert contents(node.downloads / "series") == contents(series, "*/S5E13.mkv")
 
 

@@ -57,8 +57,7 @@ PLACEHOLDERS = {
 ENDLESS = {
     r"ariacluster (up|join \S+/)": "Press Ctrl-C",
     r"status --watch": "nas",
-    r"task watch": r"\.bin",
-    r"task ls .*--watch": r"\w",
+    r"ariacluster (--url \S+ )?watch": r"\.bin|\.iso",
     r"events --follow": "nas",
     r"curl -N": "event: hello",
     r"events --since .*--follow": r"\w",
@@ -82,12 +81,18 @@ NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster|pipx|loginctl"
 ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite))"
 """Commands that `test_security_guide` runs. The other examples are for an open cluster."""
 
+ABOUT_THE_EXAMPLE = (
+    r"1f2e3d4c|(?<!/)debian\.iso|"
+    r"ariacluster (watch|get|share|copy|move|verify|retry|relink|login|pause|resume|cancel|edit)\b(?! photos)"
+)
+"""Commands that need the example task."""
+
 TASK_STATES = {
-    r"task (get|share|copy|verify)|--data": "completed",
-    r"task (retry|relink|trust)": "failed",
-    r"task keep": "page",
-    r"task resume": "paused",
-    r"task stop-seeding": "seeding",
+    r"ariacluster (get|share|copy|verify)|--data": "completed",
+    r"retry .*--keep": "page",
+    r"ariacluster (retry|relink|login)": "failed",
+    r"ariacluster resume": "paused",
+    r"cancel .*--seeding": "seeding",
 }
 """The state in which a command needs the example task, if it is not `downloading`. `page`: failed with an error page."""
 
@@ -153,10 +158,11 @@ class Home:
         return terminal
 
     async def replace_tasks(self, state: str) -> None:
-        """Leave only the task `1f2e3d4c` of the examples, in this state."""
+        """Leave only the task `debian.iso` of the examples, with the id `1f2e3d4c…`, in this state. `photos` stays, too."""
         host, gid = self.workstation, "1f2e3d4c" + secrets.token_hex(4)
         for task in await host.get("/tasks"):
-            await host.call("DELETE", f"/tasks/{task['id']}")
+            if task["name"] != "photos":
+                await host.call("DELETE", f"/tasks/{task['id']}?data=true")
         options = {
             "gid": gid,
             "pause": "true",
@@ -164,7 +170,9 @@ class Home:
         }
         url = f"https://example.org/old-debian-{state}-{gid}.bin"
         call = {"id": 1, "method": "aria2.addUri", "params": [[url], options]}
-        if state == "seeding":
+        if state != "seeding":
+            options["out"] = "debian.iso"
+        else:
             torrent = base64.b64encode(
                 make_torrent(self.lab.folder / "content", "https://example.org/failed").data
             ).decode()
@@ -326,10 +334,8 @@ async def test_examples_of_the_reference(home: Home) -> None:
     for command in dict.fromkeys([*exports, *with_output, *others]):
         if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
-        if "ariacluster task " in command and " photos" not in command:
+        if re.search(ABOUT_THE_EXAMPLE, command):
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
-        if "transfer --to" in command:
-            await home.nas.call("POST", "/cluster/transfer", {"node": "workstation"})
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
@@ -373,7 +379,7 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
     for shell, machine in ((old_node, "server"), (laptop_node, "laptop")):
         shell.enter(f"ariacluster up --machine {machine}")
         await shell.shows("is ready")
-    await laptop.run("ariacluster settings set deliver_to=nas")
+    await laptop.run("ariacluster settings deliver_to=nas")
     await laptop.run("ariacluster add --watch https://example.org/holiday.mkv")
 
     async def is_only_on_nas() -> bool:

@@ -50,7 +50,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     laptop_node = await home.start_node(home.workstation)
     await status_shows(laptop, "2 nodes .* 2 completed")
     assert "Warning" not in laptop_node.output
-    await laptop.run("ariacluster settings set deliver_to=nas")
+    await laptop.run("ariacluster settings deliver_to=nas")
     await laptop.run("ariacluster add --watch https://example.org/holiday.mkv")
 
     # A third one joins the locked cluster while its node runs.
@@ -75,7 +75,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     laptop.answer(choice[1])
     removal = await laptop.ends(0)
     await status_shows(laptop, "2 downloads need attention")
-    await laptop.run(printed_command(removal, "task retry"))
+    await laptop.run(printed_command(removal, "retry"))
     await status_shows(laptop, r"4 tasks . 4 completed")
     for name in ("holiday.mkv", "waiting.bin"):
         assert (home.workstation.facts.files / "Downloads/aria-cluster" / name).read_bytes() == CONTENT

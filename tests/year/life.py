@@ -90,7 +90,7 @@ class Life:
             for model in self.models:
                 self.origin.publish(model)
             await self._until(self._check_united, PATIENCE_S)
-            await self._must(self.nas, "settings", "set", f"min_free={self._min_free}")
+            await self._must(self.nas, "settings", f"min_free={self._min_free}")
             for step in steps:
                 await self._take(step)
             await self.rest()
@@ -159,7 +159,7 @@ class Life:
 
     async def sync(self, place: Place) -> None:
         for group in (await self._kept_groups(place))[:1]:
-            await self._watch(place.computer, place, "group", "sync", group["id"])
+            await self._watch(place.computer, place, "sync", group["id"])
 
     async def pause(self, place: Place) -> None:
         computer, model = place

@@ -1,62 +1,53 @@
-"""Commands that change tasks: those with given ids, or all that match a filter."""
+"""Commands that change tasks: those with given names, or all that match a filter."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from typing import Annotated, Any, NamedTuple
 
 import typer
 from msgspec.structs import replace
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, Work, command
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.output import exit_code
+from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     EveryOption,
-    NodeOption,
-    SearchOption,
-    StateOption,
-    TagOption,
     describe_filter,
-    filter_of,
     node_on_this_machine,
     parse_copies,
     parse_interval,
     parse_pairs,
     parse_start_time,
 )
-from ariacluster.cli.task_selection import describe_task, find_task, read_references, resolve_name
+from ariacluster.cli.task_selection import (
+    NAMES_OR_FILTER,
+    Selection,
+    describe_selected,
+    describe_task,
+    find_task,
+    for_each,
+    has_files,
+    read_references,
+    select,
+    with_selection,
+)
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError, NoLeader
+from ariacluster.domain.errors import Conflict
 from ariacluster.domain.task import ATTENTION, HERE, PRIORITIES, TRANSITIONS, TaskState
+from ariacluster.domain.url_parser import split
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BulkResult, TaskResource
 from ariacluster.units import format_count, format_size, plural
 
-TaskArgument = Annotated[
-    str,
-    typer.Argument(metavar="TASK", help="Name, id, or the first digits of the id.", autocompletion=complete_tasks),
-]
-TaskArguments = Annotated[
-    list[str],
-    typer.Argument(metavar="TASK", help="Names, ids, or the first digits of ids.", autocompletion=complete_tasks),
-]
-OptionalTaskArguments = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="TASK",
-        help="Names, ids, or the first digits of ids; - reads them from stdin.",
-        autocompletion=complete_tasks,
-    ),
-]
 TargetOption = Annotated[
     str, typer.Option("--to", metavar="NODE", help="The target node.", autocompletion=complete_nodes)
 ]
-AllOption = Annotated[bool, typer.Option("--all", "-a", help="All tasks that allow this action.")]
 
 MAX_SHOWN = 10
 """Number of failed tasks that a bulk action lists one by one."""
@@ -67,127 +58,139 @@ class Action(NamedTuple):
     """The name in the API."""
     past_tense: str
     """For the result: `3 tasks paused`."""
-    help: str
-    examples: list[str]
 
 
-ACTIONS = {
-    "pause": Action(
-        "pause",
-        "paused",
-        "Pause tasks. They keep their partial files and free their slots.",
-        ["ariacluster task pause 1f2e3d4c", "ariacluster task pause --node nas"],
-    ),
-    "resume": Action(
-        "resume",
-        "resumed",
-        "Resume paused tasks.",
-        ["ariacluster task resume 1f2e3d4c", "ariacluster task resume --all"],
-    ),
-    "retry": Action(
-        "retry",
-        "queued again",
-        "Retry failed or canceled tasks. For a completed task, retry its copies, or download lost files again.",
-        [
-            "ariacluster task retry 1f2e3d4c",
-            "ariacluster task retry --status attention",
-            "ariacluster task retry --status failed --search mirror.example --yes",
-        ],
-    ),
-    "cancel": Action(
-        "cancel",
-        "canceled",
-        "Cancel tasks and delete their partial files. They stay in the list. For a completed task, cancel its copy or move.",
-        ["ariacluster task cancel 1f2e3d4c", "ariacluster task cancel --tag batch=7"],
-    ),
-    "rm": Action(
-        "remove",
-        "removed",
-        "Remove tasks from the list. Running ones stop; finished files stay.",
-        [
-            "ariacluster task rm 1f2e3d4c",
-            "ariacluster task rm 1f2e3d4c --data    # delete the files, too",
-            "ariacluster task rm --status completed,canceled --yes",
-            "ariacluster task ls --search old -o ndjson | jq -r .id | ariacluster task rm -",
-        ],
-    ),
-}
-"""By command name."""
-
-DELETE = Action("delete", "removed", "", [])
+PAUSE = Action("pause", "paused")
+RESUME = Action("resume", "resumed")
+RETRY = Action("retry", "queued again")
+CANCEL = Action("cancel", "canceled")
+REMOVE = Action("remove", "removed")
+DELETE = Action("delete", "removed")
 """`rm --data`."""
 
 
-def add_to(tasks: typer.Typer) -> None:
-    for name, action in ACTIONS.items():
-        command(tasks, name, examples=action.examples)(rm if name == "rm" else action_command(action))
+def add_to(app: typer.Typer) -> None:
+    command(app, "pause", examples=["ariacluster pause debian.iso", "ariacluster pause --node nas"])(pause)
+    command(app, "resume", examples=["ariacluster resume debian.iso", "ariacluster resume --all"])(resume)
+    retry_examples = [
+        "ariacluster retry debian.iso",
+        "ariacluster retry --status attention",
+        "ariacluster retry --status failed --search mirror.example --yes",
+    ]
+    command(app, "retry", examples=retry_examples)(retry)
+    cancel_examples = ["ariacluster cancel debian.iso", "ariacluster cancel --seeding --all"]
+    command(app, "cancel", examples=cancel_examples)(cancel)
+    rm_examples = [
+        "ariacluster rm debian.iso",
+        "ariacluster rm debian.iso --data  # delete the file, too",
+        "ariacluster rm --status completed,canceled --yes",
+    ]
+    command(app, "rm", examples=rm_examples)(rm)
     edit_examples = [
-        "ariacluster task edit 1f2e3d4c --priority urgent --max-attempts 20",
-        "ariacluster task edit 1f2e3d4c --option max-download-limit=1M --tag place=attic",
-        "ariacluster task edit 1f2e3d4c --tag place= --node any --not-before now",
+        "ariacluster edit debian.iso --priority urgent --deliver-to nas",
+        "ariacluster edit debian.iso --option max-download-limit=1M  # limit its speed",
+        "ariacluster edit photos --every 1d --replace  # keep a folder up to date",
+        "ariacluster edit --status unfinished --set-node any --not-before now",
     ]
-    command(tasks, "edit", examples=edit_examples)(edit)
-    move_examples = ["ariacluster task move 1f2e3d4c --to nas", "ariacluster task move 1f2e3d4c --from pi --to nas"]
-    command(tasks, "move", examples=move_examples)(move)
-    command(tasks, "copy", examples=["ariacluster task copy 1f2e3d4c --to nas"])(copy)
+    command(app, "edit", examples=edit_examples)(edit)
+    move_examples = ["ariacluster move debian.iso --to nas", "ariacluster move --node workstation --to nas"]
+    command(app, "move", examples=move_examples)(move)
+    command(app, "copy", examples=["ariacluster copy debian.iso --to nas"])(copy)
     relink_examples = [
-        "ariacluster task relink 1f2e3d4c https://example.org/new-link",
-        "ariacluster task relink 1f2e3d4c https://example.org/file --header 'Cookie: session=…'",
+        "ariacluster relink debian.iso https://example.org/new-link",
+        "ariacluster relink debian.iso https://example.org/file --header 'Cookie: session=…'",
     ]
-    command(tasks, "relink", examples=relink_examples)(relink)
-    command(tasks, "keep", examples=["ariacluster task keep 1f2e3d4c"])(keep)
-    command(tasks, "stop-seeding", examples=["ariacluster task stop-seeding 1f2e3d4c"])(stop_seeding)
-    trust_examples = [
-        "ariacluster task trust 1f2e3d4c --user ann",
-        "ariacluster task trust 1f2e3d4c login.example.org --user ann",
-        "ariacluster task trust 1f2e3d4c login.example.org --header 'Authorization: Bearer …'",
+    command(app, "relink", examples=relink_examples)(relink)
+    login_examples = [
+        "ariacluster login debian.iso --user ann",
+        "ariacluster login debian.iso --host login.example.org --user ann",
+        "ariacluster login debian.iso --header 'Authorization: Bearer …'",
     ]
-    command(tasks, "trust", examples=trust_examples)(trust)
+    command(app, "login", examples=login_examples)(login)
 
 
-def action_command(action: Action) -> Work:
-    """Return the command for an action on tasks given by ids or by a filter."""
+@with_selection()
+async def pause(invocation: Invocation, selection: Selection, yes: YesOption = False) -> int:
+    """Pause downloads.
 
-    async def run(
-        invocation: Invocation,
-        tasks: OptionalTaskArguments = None,
-        everything: AllOption = False,
-        state: StateOption = None,
-        node: NodeOption = None,
-        tag: TagOption = None,
-        search: SearchOption = None,
-        yes: YesOption = False,
-    ) -> int:
-        return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
-
-    run.__doc__ = f"{action.help}\n\nGive names, ids or a filter. With a filter you are asked to confirm."
-    return run
+    They keep their partial files, and others take their slots.
+    """
+    return await _run_action(invocation, PAUSE, selection, yes)
 
 
+@with_selection()
+async def resume(invocation: Invocation, selection: Selection, yes: YesOption = False) -> int:
+    """Resume paused downloads."""
+    return await _run_action(invocation, RESUME, selection, yes)
+
+
+@with_selection()
+async def retry(
+    invocation: Invocation,
+    selection: Selection,
+    keep: Annotated[bool, typer.Option("--keep", help="Accept a file that was taken for an error page.")] = False,
+    yes: YesOption = False,
+) -> int:
+    """Try failed or canceled downloads again.
+
+    For a completed download, it retries the copies, or downloads lost files again. If the server asks for a password,
+    use `login`. If the link has expired, use `relink`.
+    """
+    if not keep:
+        return await _run_action(invocation, RETRY, selection, yes)
+    return await _change(
+        invocation,
+        selection,
+        lambda client, ref: client.run_action(ref, "keep"),
+        applies=lambda task: task.can_keep,
+        question="Keep the files of {}?",
+        yes=yes,
+    )
+
+
+@with_selection()
+async def cancel(
+    invocation: Invocation,
+    selection: Selection,
+    seeding: Annotated[bool, typer.Option("--seeding", help="Only stop seeding torrents. Their files stay.")] = False,
+    yes: YesOption = False,
+) -> int:
+    """Stop downloads and delete their partial files.
+
+    They stay in the list. For a completed download, it cancels the copy or move.
+    """
+    if not seeding:
+        return await _run_action(invocation, CANCEL, selection, yes)
+    return await _change(
+        invocation,
+        selection,
+        lambda client, ref: client.run_action(ref, "stop-seeding"),
+        applies=lambda task: task.seeding,
+        question="Stop seeding {}?",
+        yes=yes,
+    )
+
+
+@with_selection()
 async def rm(
     invocation: Invocation,
-    tasks: OptionalTaskArguments = None,
-    everything: AllOption = False,
-    state: StateOption = None,
-    node: NodeOption = None,
-    tag: TagOption = None,
-    search: SearchOption = None,
+    selection: Selection,
     data: Annotated[
         bool, typer.Option("--data", help="Also delete the files, on whichever node they are. Asks to confirm.")
     ] = False,
     yes: YesOption = False,
 ) -> int:
-    """Remove tasks from the list. Running ones stop; finished files stay, unless you add `--data`.
+    """Remove downloads from the list, or also delete their files.
 
-    Give names, ids or a filter. With a filter you are asked to confirm.
+    Running ones stop. Finished files stay, unless you add `--data`.
     """
-    action = DELETE if data else ACTIONS["rm"]
-    return await _run_action(invocation, action, tasks, everything, filter_of(state, node, tag, search), yes)
+    return await _run_action(invocation, DELETE if data else REMOVE, selection, yes)
 
 
+@with_selection(not_both=f"{NAMES_OR_FILTER} To change where a download runs, use `--set-node` or `--set-tag`.")
 async def edit(
     invocation: Invocation,
-    tasks: TaskArguments,
+    selection: Selection,
     out: Annotated[
         str | None, typer.Option("--out", "-O", metavar="NAME", help="File name; '' for the name from the server.")
     ] = None,
@@ -220,16 +223,16 @@ async def edit(
         str | None,
         typer.Option("--not-before", metavar="TIME", help="Start after this time: 2026-12-24T18:00, 22:00, 2h or now."),
     ] = None,
-    node: Annotated[
+    set_node: Annotated[
         str | None,
         typer.Option(
-            "--node", metavar="NODE", help="Run only on this node, or on 'any'.", autocompletion=complete_nodes
+            "--set-node", metavar="NODE", help="Run only on this node, or on 'any'.", autocompletion=complete_nodes
         ),
     ] = None,
-    tag: Annotated[
+    set_tag: Annotated[
         list[str] | None,
         typer.Option(
-            "--tag",
+            "--set-tag",
             metavar="KEY=VALUE",
             help="Run only on nodes with this tag; KEY= removes it.",
             autocompletion=complete_tags,
@@ -260,10 +263,11 @@ async def edit(
     replaces: Annotated[
         bool | None, typer.Option("--replace/--no-replace", help="Whether the syncs of --every replace changed files.")
     ] = None,
+    yes: YesOption = False,
 ) -> int:
-    """Change the options of tasks. A running task keeps its partial file.
+    """Change the options of downloads.
 
-    To change the links use `task relink`; to move a running download use `task move`.
+    A running download keeps its partial file. To change its link, use `relink`; for a password, use `login`.
     """
     changes: dict[str, Any] = {}
     if out is not None:
@@ -276,7 +280,7 @@ async def edit(
         changes["headers"] = [line for line in header if line]
     for key, values, hint in (
         ("options", option, "--option"),
-        ("tags", tag, "--tag"),
+        ("tags", set_tag, "--set-tag"),
         ("prefer_tags", prefer_tag, "--prefer-tag"),
     ):
         if values:
@@ -291,8 +295,8 @@ async def edit(
         changes["deliver_to"] = deliver_to or None
     if copies is not None:
         changes["copies"] = parse_copies(copies)
-    if node is not None:
-        changes["node"] = None if node in ("any", "") else node
+    if set_node is not None:
+        changes["node"] = None if set_node in ("any", "") else set_node
     if every is not None:
         changes["sync_every"] = parse_interval(every)
     if replaces is not None:
@@ -300,17 +304,31 @@ async def edit(
     if not changes:
         raise typer.BadParameter("Nothing to change. Example: --priority high.", param_hint="OPTIONS")
 
+    if not selection.names and (out or checksum):
+        raise typer.BadParameter(
+            "It belongs to one file. Name the download.", param_hint="--out" if out else "--checksum"
+        )
+
+    def applies(task: TaskResource) -> bool:
+        if changes.keys() & {"sync_every", "sync_replaces"}:
+            return bool(task.group and task.group.source)
+        if task.status in (TaskState.DELIVERING, TaskState.COMPLETED) and not task.group:
+            return changes.keys() <= {"deliver_to", "copies"}
+        return True
+
     async def run(client: NodeClient, ref: str) -> TaskResource:
         if deliver_to == HERE:
             changes["deliver_to"] = await node_on_this_machine(client)
         return await client.edit(ref, TaskPatch(**changes))
 
-    return await _for_each(invocation, read_references(tasks), run, ARGUMENTS)
+    arguments = ARGUMENTS | {"node": "--set-node", "tags": "--set-tag"}
+    return await _change(invocation, selection, run, arguments, applies=applies, question="Change {}?", yes=yes)
 
 
+@with_selection()
 async def move(
     invocation: Invocation,
-    tasks: TaskArguments,
+    selection: Selection,
     to: TargetOption,
     source: Annotated[
         str | None,
@@ -321,35 +339,59 @@ async def move(
             autocompletion=complete_nodes,
         ),
     ] = None,
+    yes: YesOption = False,
 ) -> int:
-    """Move tasks to another node, with their partial or finished files.
+    """Move downloads to another node.
 
     An unfinished download continues there. Finished files are copied over the LAN, and deleted once they have arrived intact.
-    `task watch` follows the transfer.
+    `watch` follows the transfer. With `--node`, the files leave that node.
     """
-    arguments = {"node": "--to", "from": "--from"}
-    return await _for_each(
-        invocation, read_references(tasks), lambda client, ref: client.move(ref, to, source=source), arguments
+    source = source or selection.matching.node
+
+    def applies(task: TaskResource) -> bool:
+        if has_files(task):
+            return _is_on(task, source) if source else not _is_on(task, to)
+        return TaskState(task.status) in TRANSITIONS["move"].sources and to not in (task.node_name, task.node_id)
+
+    return await _change(
+        invocation,
+        selection,
+        lambda client, ref: client.move(ref, to, source=source),
+        {"node": "--to", "from": "--from"},
+        applies=applies,
+        question=f"Move {{}} to {to}?",
+        yes=yes,
     )
 
 
-async def copy(
-    invocation: Invocation,
-    tasks: TaskArguments,
-    to: TargetOption,
-) -> int:
-    """Copy the files of completed tasks to another node, over the LAN.
+@with_selection()
+async def copy(invocation: Invocation, selection: Selection, to: TargetOption, yes: YesOption = False) -> int:
+    """Copy finished downloads to another node.
 
-    If the node has them already, it replaces those that are missing or changed. `task watch` follows the transfer.
+    If the node has the files already, it replaces those that are missing or changed; a filter skips such downloads.
+    `watch` follows the transfer.
     """
-    return await _for_each(
-        invocation, read_references(tasks), lambda client, ref: client.copy(ref, to), {"node": "--to"}
+    return await _change(
+        invocation,
+        selection,
+        lambda client, ref: client.copy(ref, to),
+        {"node": "--to"},
+        applies=lambda task: has_files(task) and not _is_on(task, to),
+        question=f"Copy {{}} to {to}?",
+        yes=yes,
     )
+
+
+def _is_on(task: TaskResource, node: str) -> bool:
+    """Return whether the node with this name or id has the task's files."""
+    return any(node in (place.node.name, place.node.id) for place in task.locations)
 
 
 async def relink(
     invocation: Invocation,
-    task: TaskArgument,
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="Name or id of the download.", autocompletion=complete_tasks)
+    ],
     urls: Annotated[list[str], typer.Argument(metavar="URL", help="The new link; several links are mirrors.")],
     header: Annotated[
         list[str] | None,
@@ -358,31 +400,20 @@ async def relink(
         ),
     ] = None,
 ) -> int:
-    """Replace the link of a task. It must lead to the same file; the download continues where it stopped."""
-    return await _for_each(
-        invocation, [task], lambda client, ref: client.relink(ref, urls, headers=header or None), ARGUMENTS
+    """Give a download a new link.
+
+    It must lead to the same file. The download continues where it stopped.
+    """
+    selection = Selection([name], TaskFilter())
+    return await _change(
+        invocation, selection, lambda client, ref: client.relink(ref, urls, headers=header or None), ARGUMENTS
     )
 
 
-async def keep(invocation: Invocation, tasks: TaskArguments) -> int:
-    """Keep a file that was taken for an error page. It is downloaded again only if its node no longer has it."""
-    return await _for_each(invocation, read_references(tasks), lambda client, ref: client.run_action(ref, "keep"))
-
-
-async def stop_seeding(invocation: Invocation, tasks: TaskArguments) -> int:
-    """Stop seeding torrents. Their files stay."""
-    return await _for_each(
-        invocation, read_references(tasks), lambda client, ref: client.run_action(ref, "stop-seeding")
-    )
-
-
-async def trust(
+@with_selection()
+async def login(
     invocation: Invocation,
-    task: TaskArgument,
-    hosts: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[HOST]", help="Each other HOST[:PORT] that may get the login, such as a login server."),
-    ] = None,
+    selection: Selection,
     user: Annotated[
         str,
         typer.Option("--user", metavar="NAME", help="The user name. Asks for the password, or reads it from stdin."),
@@ -390,41 +421,59 @@ async def trust(
     header: Annotated[
         list[str] | None, typer.Option("--header", metavar="'Name: value'", help="A header with a token or cookie.")
     ] = None,
+    hosts: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--host", metavar="HOST[:PORT]", help="Another host that may get the login, such as a login server."
+        ),
+    ] = None,
+    yes: YesOption = False,
 ) -> int:
-    """Give a failed task a login. It continues where it stopped.
+    """Give failed downloads a password, token or cookie.
 
-    The login replaces the stored passwords and secret headers, which may be somebody else's.
+    They continue where they stopped. The login replaces the stored passwords and secret headers, which may be somebody
+    else's. A filter selects only downloads that need a login, and they must all be on the same server.
     """
-    request = TrustRequest(
-        hosts=hosts or [], user=user, password=ask_secret(f"Password of {user}: ") if user else "", headers=header or []
-    )
-    arguments = ARGUMENTS | {"user": "--user", "options": "HOST"}
-    return await _for_each(invocation, [task], lambda client, ref: client.trust(ref, request), arguments)
+    output = invocation.output
+    async with invocation.client() as client:
+        targets = await select(
+            output,
+            client,
+            selection,
+            applies=lambda task: task.needs_login or task.login_host,
+            question="Give the login to {}?",
+            yes=yes,
+        )
+        if not selection.names:
+            _check_one_server((await client.tasks_by_id(targets)).values())
+        password = ask_secret(f"Password of {user}: ") if user and targets else ""
+        request = TrustRequest(hosts=hosts or [], user=user, password=password, headers=header or [])
+        arguments = ARGUMENTS | {"user": "--user", "options": "--host"}
+        return await _change_each(output, targets, lambda ref: client.trust(ref, request), arguments)
 
 
-async def _run_action(
-    invocation: Invocation, action: Action, tasks: list[str] | None, everything: bool, matching: TaskFilter, yes: bool
-) -> int:
-    """Run the action on the tasks with these ids or, without ids, on all that match."""
-    filtered = matching != TaskFilter()
-    if not tasks:
-        if not filtered and not everything:
-            raise typer.BadParameter(
-                "Give names or ids, or select tasks with `--all`, `--status`, `--node`, `--tag` or `--search`.",
-                param_hint="TASK",
-            )
-        return await _bulk_action(invocation, action, matching, yes)
-    if filtered or everything:
-        raise typer.BadParameter("Give either tasks or a filter, not both.", param_hint="TASK")
+def _check_one_server(tasks: Iterable[TaskResource]) -> None:
+    """Refuse to send one password to several servers: anybody can add a download that a filter then matches."""
+    servers = sorted({split(url).host for task in tasks for url in task.urls})
+    if len(servers) > 1:
+        raise Conflict(
+            f"These downloads are on several servers, and each would get the login: {', '.join(servers)}. "
+            "Name the downloads instead."
+        )
 
-    refs = read_references(tasks)
+
+async def _run_action(invocation: Invocation, action: Action, selection: Selection, yes: bool) -> int:
+    """Run the action on the named tasks one by one, or in bulk on all that match."""
+    if not selection.names:
+        return await _bulk_action(invocation, action, selection.matching, yes)
+    refs = read_references(selection.names)
     if action is DELETE and refs and not yes:
         async with invocation.client() as client:
             found = {task.id: task for task in [await find_task(client, ref) for ref in refs]}.values()
         size = sum(task.stored_bytes for task in found)
         refs = [task.id for task in found]  # a name may mean another task by the time of the answer
         names = [f"{task.name}  {describe_task(task)}" for task in found]
-        question = _question(action, plural(len(found), "task"), size)
+        question = _question(action, plural(len(found), "download"), size)
         if all(task.spared_keepers for task in found):
             spared = sorted({name for task in found for name in task.spared_keepers})
             question = f"Delete the files on this node? While it has no leader, those on {', '.join(spared)} stay."
@@ -435,7 +484,9 @@ async def _run_action(
             return {"id": ref, "message": await client.remove(ref, data=action is DELETE)}
         return await client.run_action(ref, action.name)
 
-    return await _for_each(invocation, refs, run_one)
+    async with invocation.client() as client:
+        targets = await select(invocation.output, client, selection._replace(names=refs)) if refs else {}
+        return await _change_each(invocation.output, targets, partial(run_one, client))
 
 
 def _question(action: Action, selection: str, freed_bytes: int) -> str:
@@ -460,8 +511,7 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
         if action is DELETE and not yes:
             parts, preview = await client.preview_deletion(parts)
         if parts and not yes:
-            count = plural(sum(len(part.ids) for part in parts), "task")
-            selection = f"{count} ({description})" if description else count
+            selection = describe_selected(sum(len(part.ids) for part in parts), description)
             confirm_or_exit(output, [], _question(action, selection, preview.freed_bytes), yes)
         spared = replace(preview, done_count=0, done=[], freed_bytes=0)
         result = BulkResult.total([spared, *[await client.bulk_action(action.name, part) for part in parts]])
@@ -475,7 +525,7 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
     if not output.for_people:
         output.document(result)
     elif result.done_count or result.refused_count:
-        output.sentence(Text(f"{plural(result.done_count, 'task')} {action.past_tense}."))
+        output.sentence(Text(f"{plural(result.done_count, 'download')} {action.past_tense}."))
         if result.ended_schedules:
             folders = plural(result.ended_schedules, "folder")
             output.note(f"This includes {folders} with `--every`, now no longer synced. To go on, add the link again.")
@@ -487,36 +537,39 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
     return ExitCode.FAILED if result.refused_count else ExitCode.DONE
 
 
-async def _for_each(
+async def _change(
     invocation: Invocation,
-    refs: list[str],
+    selection: Selection,
     run: Callable[[NodeClient, str], Awaitable[Any]],
     arguments: Mapping[str, str] | None = None,
+    *,
+    applies: Callable[[TaskResource], object] = lambda task: True,
+    question: str = "",
+    yes: bool = False,
 ) -> int:
-    """Run an action on one task after another. An error doesn't stop the rest, unless no node or no leader is reachable."""
-    output = invocation.output
-    results: list[Any] = []
-    code = ExitCode.DONE
+    """Change the selected tasks. See `select` and `for_each` for the other arguments."""
     async with invocation.client() as client:
-        # Resolve all names first: once a task is removed, an ambiguous name would mean the other one.
-        targets = {await resolve_name(client, ref): ref for ref in refs}
-        for position, (target, ref) in enumerate(targets.items()):
-            try:
-                result = await run(client, target)
-            except AriaClusterError as error:
-                output.problem(error, about={"id": ref}, arguments=arguments)
-                if error.code == "not_reached" or isinstance(error, NoLeader):
-                    code = exit_code(error)
-                    if rest := len(targets) - position - 1:
-                        output.note(f"Skipped the remaining {plural(rest, 'task')}.")
-                    break
-                code = ExitCode.FAILED
-                continue
-            results.append(result)
-            if output.format == "ndjson":
-                output.record(result)
-            elif output.for_people:
-                print_result(output, result)
+        targets = await select(invocation.output, client, selection, applies=applies, question=question, yes=yes)
+        return await _change_each(invocation.output, targets, partial(run, client), arguments)
+
+
+async def _change_each(
+    output: Output,
+    targets: Mapping[str, str],
+    run: Callable[[str], Awaitable[Any]],
+    arguments: Mapping[str, str] | None = None,
+) -> int:
+    """Change one task after another, and print each result."""
+
+    async def run_and_print(task_id: str) -> Any:
+        result = await run(task_id)
+        if output.format == "ndjson":
+            output.record(result)
+        elif output.for_people:
+            print_result(output, result)
+        return result
+
+    results, code = await for_each(output, targets, run_and_print, arguments)
     if output.format == "json":
         output.document(results)
     return code

@@ -56,7 +56,7 @@ MAX_BYTES = 900_000
 """Per request; nodes accept at most 1 MiB."""
 
 LONG_LIST = 1_000
-"""From this number of links on, suggest `--group`: as single downloads, they crowd the list."""
+"""From this number of links on, suggest `--as-folder`: as single downloads, they crowd the list."""
 
 MAX_SHOWN = 20
 """Number of added tasks and of errors that are listed one by one."""
@@ -92,10 +92,9 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster add hf://ORG/MODEL --include '*Q4_K_M*' --copies all",
         "ariacluster add hf://ORG/MODEL --every 1d --replace",
         "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw' --dry-run",
-        "ariacluster add --group papers https://a.example/one.pdf https://b.example/two.pdf",
+        "ariacluster add --as-folder papers https://a.example/one.pdf https://b.example/two.pdf",
     ]
     command(app, "add", examples=examples)(add)
-    command(app, "create", hidden=True, examples=["ariacluster create https://example.org/disk.iso"])(add)
 
 
 async def add(
@@ -188,7 +187,7 @@ async def add(
         bool,
         typer.Option(
             "--choose-files",
-            help="Pause a torrent or magnet link as soon as its files are known. `task show` then lists them.",
+            help="Pause a torrent or magnet link as soon as its files are known. `show` then lists them.",
         ),
     ] = False,
     force: Annotated[
@@ -212,7 +211,7 @@ async def add(
     every: EveryOption = None,
     group: Annotated[
         str | None,
-        typer.Option("--group", metavar="NAME", help="Add the links as one group, in a folder of this name."),
+        typer.Option("--as-folder", metavar="NAME", help="Add the links as one group, in a folder of this name."),
     ] = None,
     hf_token: Annotated[
         str,
@@ -231,10 +230,10 @@ async def add(
         ),
     ] = "",
 ) -> int:
-    """Add downloads: one task per URL, file or line of a list.
+    """Download files, folders, models and torrents.
 
     The cluster chooses the nodes. Invalid links and duplicates are reported and skipped.
-    A folder or model becomes a group; add it again to get what is new in it, or to get it on another node.
+    Add a folder or model again to get what is new in it, or to get it on another node.
     """
     if out == "-":
         raise typer.BadParameter(
@@ -267,13 +266,13 @@ async def add(
     recursive = recursive or replace or bool(include or exclude or sync_every)
     if group is not None and (recursive or out or mirror or choose_files):
         raise typer.BadParameter(
-            "This is for plain links to files. To name a folder, use `--out`.", param_hint="--group"
+            "This is for plain links to files. To name a folder, use `--out`.", param_hint="--as-folder"
         )
     if group is not None and (hf_token or hf_endpoint):
         raise typer.BadParameter(
             "A list takes no `--hf-token` or `--hf-endpoint`. Use `ariacluster add hf://ORG/NAME --include PATTERN`, or send "
             "the token to all its links with `--header 'Authorization: Bearer TOKEN'`.",
-            param_hint="--group",
+            param_hint="--as-folder",
         )
     if choose_files:
         requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
@@ -309,7 +308,7 @@ async def add(
         requests = [item for item in requests if not await groups.take_folder(client, item.task, item.source)]
         requests = [item._replace(task=groups.as_file(item.task)) for item in requests]
         if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
-            output.note("Each link becomes its own download. To add a long list as one, use --group NAME.")
+            output.note("Each link becomes its own download. To add a long list as one, use --as-folder NAME.")
         return_tasks = watch or output.format == "json"
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
@@ -317,7 +316,7 @@ async def add(
         added = Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
         if choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
-            output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
+            output.note(f"To see the files once it has paused: ariacluster show {task_id}")
         if watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks, targets=added.targets) or added.code
     if dry_run and not output.for_people:
@@ -436,7 +435,7 @@ async def _submit_one(
         output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
         if isinstance(error, Duplicate) and error.task and output.for_people:
             place = ", ".join(locations(await client.task(error.task)))
-            output.note(f"The file is at {place}" if place else f"To follow it: ariacluster task watch {error.task}")
+            output.note(f"The file is at {place}" if place else f"To follow it: ariacluster watch {error.task}")
         return Added([], exit_code(error))
     if task.unsynced and output.for_people:
         output.note("This node works on its own right now. The cluster takes the download over later.", style="dim")

@@ -71,7 +71,7 @@ class GroupAdder:
         try:
             await self._send(client, GroupCreate(name=name, text=text, defaults=defaults))
         except AriaClusterError as error:
-            self.output.problem(error, arguments=ARGUMENTS | {"name": "--group", "out": "--group"})
+            self.output.problem(error, arguments=ARGUMENTS | {"name": "--as-folder", "out": "--as-folder"})
             self.code = exit_code(error)
 
     async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
@@ -145,7 +145,7 @@ class GroupAdder:
             if confirm("Download the whole folder?"):
                 return
         page = " To save only its page, add `--out index.html`." if preview.source == "index" else ""
-        advice = f"run `ariacluster group sync {preview.group}`" if preview.group else "add it again with `--recursive`"
+        advice = f"run `ariacluster sync {preview.group}`" if preview.group else "add it again with `--recursive`"
         raise InvalidInput(f"This is {found}. To download it, {advice}.{page}")
 
     async def _send(self, client: NodeClient, request: GroupCreate) -> None:

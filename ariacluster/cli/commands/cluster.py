@@ -1,14 +1,12 @@
-"""`cluster`: membership, leadership and recovery."""
+"""`cluster`: the password, invitations and recovery."""
 
 from typing import Annotated
 
 import typer
 from rich.text import Text
 
-from ariacluster.cli.cluster_view import cluster_details
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import cluster_lock
-from ariacluster.cli.commands.completion import complete_nodes
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.protocol.resources import ClusterResource
@@ -16,25 +14,15 @@ from ariacluster.protocol.resources import ClusterResource
 
 def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster cluster status             # members, missing nodes, other clusters on this network",
-        "ariacluster cluster lock               # set a password",
-        "ariacluster cluster transfer --to nas  # make nas the leader",
+        "ariacluster cluster lock    # set a password",
+        "ariacluster cluster invite  # let another node join",
     ]
-    clusters = group("cluster", "Show, lock or recover the cluster.", examples)
+    clusters = group("cluster", "Set a password, invite a node, or recover the cluster.", examples)
     app.add_typer(clusters)
-    command(clusters, "status", examples=["ariacluster cluster status", "ariacluster cluster status -o json"])(status)
     cluster_lock.add_to(clusters)
     command(clusters, "invite", examples=["ariacluster cluster invite"])(invite)
-    transfer_examples = ["ariacluster cluster transfer", "ariacluster cluster transfer --to nas"]
-    command(clusters, "transfer", examples=transfer_examples)(transfer)
     command(clusters, "recover", examples=["ariacluster cluster recover"])(recover)
     command(clusters, "home", examples=["ariacluster cluster home", "ariacluster cluster home --forget"])(home)
-
-
-async def status(invocation: Invocation) -> None:
-    """Show the members, missing nodes, and other clusters with the same name on this network."""
-    async with invocation.client() as client:
-        _show(invocation, await client.cluster())
 
 
 async def invite(invocation: Invocation) -> None:
@@ -48,20 +36,6 @@ async def invite(invocation: Invocation) -> None:
         invocation.output.document(invitation)
 
 
-async def transfer(
-    invocation: Invocation,
-    to: Annotated[
-        str,
-        typer.Option(
-            "--to", metavar="NODE", help="The new leader. Default: any that can lead.", autocompletion=complete_nodes
-        ),
-    ] = "",
-) -> None:
-    """Make another node the leader, for example before you switch this one off. Downloads are not affected."""
-    async with invocation.client() as client:
-        _show(invocation, await client.transfer(to))
-
-
 async def recover(invocation: Invocation, yes: YesOption = False) -> None:
     """Start a new cluster from the data of this node. Only if the missing nodes are gone for good.
 
@@ -71,7 +45,8 @@ async def recover(invocation: Invocation, yes: YesOption = False) -> None:
     async with invocation.client() as client:
         plan = await client.recovery()
         confirm_or_exit(invocation.output, plan.consequences, "Recover the cluster?", yes)
-        _show(invocation, await client.recover(plan.confirm))
+        cluster = await client.recover(plan.confirm)
+    _report(invocation, cluster, f"The cluster is recovered. Its new id is {plain(cluster.id)}.")
 
 
 async def home(
@@ -82,11 +57,12 @@ async def home(
 ) -> None:
     """Tell this laptop that the network it is on is home, so that everybody on it can use and join the cluster."""
     async with invocation.client() as client:
-        _show(invocation, await client.set_home(not forget))
+        cluster = await client.set_home(not forget)
+    _report(invocation, cluster, "This network no longer counts as home." if forget else "This network is home now.")
 
 
-def _show(invocation: Invocation, cluster: ClusterResource) -> None:
+def _report(invocation: Invocation, cluster: ClusterResource, sentence: str) -> None:
     if invocation.output.for_people:
-        invocation.output.lines(cluster_details(cluster, invocation.output.width))
+        invocation.output.sentence(Text(sentence))
     else:
         invocation.output.document(cluster)

@@ -100,7 +100,7 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
     if reset := [setting for setting in plan.settings if setting.reset]:
         lines.append(
             "These settings are reset, because they were set without an owner's rights, or on a node that was removed. "
-            "Set yours again afterwards, with `ariacluster settings set NAME=VALUE` or in your aria2 client:"
+            "Set yours again afterwards, with `ariacluster settings NAME=VALUE` or in your aria2 client:"
         )
         lines += [f"  {setting.name} = {setting.value}" for setting in reset]
     if plan.tokens:

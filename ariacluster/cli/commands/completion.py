@@ -1,4 +1,4 @@
-"""`completion`: Typer's scripts for shells, and the `autocompletion` callbacks that ask a node for names."""
+"""The `autocompletion` callbacks that ask a node for names."""
 
 import json
 import os
@@ -6,20 +6,16 @@ import re
 import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 import typer
-import typer.completion
 
-from ariacluster.cli.command_groups import COMPLETION_VARIABLE, Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header, configured_token, locate
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
-
-SHELLS = ("bash", "zsh", "fish")
 
 TIMEOUT_S = 0.5
 """Seconds for a request, including DNS: completion must feel instant."""
@@ -39,40 +35,16 @@ Completions = list[tuple[str, str]]
 """Words with their descriptions. Typer keeps those that start with the typed text."""
 
 
-def add_to(app: typer.Typer) -> None:
-    examples = [
-        "source <(ariacluster completion bash)",
-        "source <(ariacluster completion zsh)",
-        "ariacluster completion fish > ~/.config/fish/completions/ariacluster.fish",
-    ]
-    command(app, "completion", examples=examples)(completion)
-
-
-async def completion(
-    invocation: Invocation,
-    shell: Annotated[
-        str,
-        typer.Argument(metavar="SHELL", help=f"One of {', '.join(SHELLS)}.", autocompletion=lambda: SHELLS),
-    ],
-) -> None:
-    """Print the completion script for a shell.
-
-    It completes commands, options, nodes, tasks, statuses and settings.
-    """
-    if shell not in SHELLS:
-        raise typer.BadParameter(f"Unknown shell {shell!r}. Valid shells: {', '.join(SHELLS)}.", param_hint="SHELL")
-    script = typer.completion.get_completion_script  # type: ignore[attr-defined]
-    typer.echo(script(prog_name="ariacluster", complete_var=COMPLETION_VARIABLE, shell=shell))
-
-
 def complete_tasks(ctx: typer.Context, incomplete: str) -> Completions:
     """Return the tasks that allow the command: their ids, and once something is typed, also their names."""
-    if ctx.command.name in TRANSITIONS:
+    if ctx.params.get("seeding"):
+        states = [TaskState.COMPLETED.value]
+    elif ctx.command.name in TRANSITIONS:
         states = [state.value for state in TaskState if state in TRANSITIONS[ctx.command.name].sources]
         states += [TaskState.COMPLETED.value] if ctx.command.name == "move" else []
     elif ctx.command.name in ("edit", "watch"):
         states = list(UNFINISHED_STATES)
-    elif ctx.command.name in ("copy", "verify"):
+    elif ctx.command.name in ("copy", "verify", "share"):
         states = [TaskState.COMPLETED.value]
     else:
         states = []

@@ -44,7 +44,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster events",
         "ariacluster events --since 2h --node nas",
         "ariacluster events --follow",
-        "ariacluster events --task 1f2e3d4c",
+        "ariacluster events --download debian.iso",
         "ariacluster events --since 1841 --follow -o ndjson | jq -r .kind",
     ]
     command(app, "events", examples=examples)(events)
@@ -66,7 +66,8 @@ async def events(
         ),
     ] = None,
     task: Annotated[
-        str, typer.Option("--task", metavar="TASK", help="Only events of this task.", autocompletion=complete_tasks)
+        str,
+        typer.Option("--download", metavar="NAME", help="Only events of this download.", autocompletion=complete_tasks),
     ] = "",
     node: Annotated[
         str,

@@ -1,4 +1,4 @@
-"""`task get` and `task share`: save or share the files of a task, whichever node has them."""
+"""`get` and `share`: save or share the files of a task, whichever node has them."""
 
 import asyncio
 import fcntl
@@ -19,10 +19,10 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.actions import TaskArgument
 from ariacluster.cli.output import Output
+from ariacluster.cli.prompt import YesOption
 from ariacluster.cli.safe_text import plain
-from ariacluster.cli.task_selection import find_task, resolve_name
+from ariacluster.cli.task_selection import Selection, for_each, has_files, print_json, select, with_selection
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, portable_paths
@@ -32,7 +32,7 @@ from ariacluster.protocol.requests import (
     MIN_SHARE_LIFETIME_S,
     ShareRequest,
 )
-from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
+from ariacluster.protocol.resources import ShareResource, TaskFileResource, TaskFilesResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -56,71 +56,83 @@ class SavedFile(msgspec.Struct, frozen=True):
     length: int
 
 
-def add_to(tasks: typer.Typer) -> None:
-    examples = ["ariacluster task get 1f2e3d4c", "ariacluster task get 1f2e3d4c -O ~/Videos/"]
-    command(tasks, "get", examples=examples)(get)
-    share_examples = ["ariacluster task share 1f2e3d4c --for 1h", "ariacluster task share 1f2e3d4c --revoke"]
-    command(tasks, "share", examples=share_examples)(share)
+def add_to(app: typer.Typer) -> None:
+    examples = ["ariacluster get debian.iso", "ariacluster get --search debian -O ~/Videos/"]
+    command(app, "get", examples=examples)(get)
+    share_examples = ["ariacluster share debian.iso --for 1h", "ariacluster share debian.iso --revoke"]
+    command(app, "share", examples=share_examples)(share)
 
 
+@with_selection()
 async def get(
     invocation: Invocation,
-    task: TaskArgument,
+    selection: Selection,
     path: Annotated[
         str,
         typer.Option("--out", "-O", metavar="PATH", help="Save it as this file, or into this folder; - for stdout."),
     ] = "",
-) -> None:
-    """Save a task's files on this machine, whichever node has them.
+    yes: YesOption = False,
+) -> int:
+    """Save the files of downloads on this machine.
 
-    Run it again to continue after an interruption. A download that is still running is saved as it arrives.
-    If a group has failed or is still running, you get its finished files, and the exit code is 1.
+    It doesn't matter which node has them. Run it again to continue after an interruption. A download that is still
+    running is saved as it arrives; a filter selects only finished ones. If a folder has failed or is still running, you
+    get its finished files, and the exit code is 1.
     """
     if path == "-" and sys.stdout.isatty():
         raise typer.BadParameter("A file could mess up your terminal. Pipe it into a program.", param_hint="--out")
+    if path == "-" and not selection.is_single:
+        raise typer.BadParameter("`-O -` writes only one file. Name one download.", param_hint="--out")
+    if path and not selection.is_single:
+        path = os.path.join(path, "")  # It is a folder, even if it doesn't exist yet.
     output = invocation.output
     saved: list[SavedFile] = []
+    async with invocation.client() as client:
+        targets = await select(
+            output, client, selection, applies=has_files, needs_files=True, question="Save {} here?", yes=yes
+        )
+        _, code = await for_each(output, targets, lambda task_id: _get_files(output, client, task_id, path, saved))
+    if output.format == "json" and path != "-" and (saved or not code):
+        output.document(saved)
+    return code
+
+
+async def _get_files(output: Output, client: NodeClient, task_id: str, path: str, saved: list[SavedFile]) -> None:
+    """Save the files of one task, and print them. With `-o json`, add them to `saved` instead."""
     skipped_names: list[str] = []
     skipped_count = listed_count = 0
-    async with invocation.client() as client:
-        found = await find_task(client, task, needs_files=True)
-        async for page in client.file_pages(found.id):
-            _check_available(page)
-            listed_count += len(page.files)
-            if page.next_after is None and listed_count < page.file_count and not found.group:
-                raise Conflict(
-                    f"The task has too many files to list. Save them as an archive: /tasks/{page.id}/archive"
+    found = await client.task(task_id)
+    async for page in client.file_pages(found.id):
+        _check_available(page)
+        listed_count += len(page.files)
+        if page.next_after is None and listed_count < page.file_count and not found.group:
+            raise Conflict(f"The task has too many files to list. Save them as an archive: /tasks/{page.id}/archive")
+        skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
+        if path == "-":
+            await _write_to_stdout(client, page, skipped)
+        else:
+            # Choose a name for skipped files, too, so that the others keep theirs in the next run.
+            targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
+            pairs = list(zip(page.files, targets, strict=True))
+            saved += await _save_all(client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped])
+            for file, target in pairs:
+                may_be_on_a_keeper = file.status in ("missing", "kept") or (
+                    file.status == "failed" and file.available > 0
                 )
-            skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
-            if path == "-":
-                await _write_to_stdout(client, page, skipped)
-            else:
-                # Choose a name for skipped files, too, so that the others keep theirs in the next run.
-                targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
-                pairs = list(zip(page.files, targets, strict=True))
-                saved += await _save_all(
-                    client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped]
-                )
-                for file, target in pairs:
-                    may_be_on_a_keeper = file.status in ("missing", "kept") or (
-                        file.status == "failed" and file.available > 0
-                    )
-                    if file.index in skipped and may_be_on_a_keeper:
-                        with suppress(NotFound, Conflict):
-                            saved += await _save_all(client, output, found.id, [(file, target)])
-                            del skipped[file.index]
-            skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
-            skipped_count += len(skipped)
-            if output.format != "json" and path != "-":
-                _print_saved(output, saved)
-                saved.clear()
-    if output.format == "json" and path != "-":
-        output.document(saved)
+                if file.index in skipped and may_be_on_a_keeper:
+                    with suppress(NotFound, Conflict):
+                        saved += await _save_all(client, output, found.id, [(file, target)])
+                        del skipped[file.index]
+        skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
+        skipped_count += len(skipped)
+        if output.format != "json" and path != "-":
+            _print_saved(output, saved)
+            saved.clear()
     if skipped_count:
         names = ", ".join(skipped_names) + (", …" if skipped_count > MAX_NAMED else "")
         raise Conflict(
             f"The group lacks {units.plural(skipped_count, 'file')}: {names}. "
-            f"To see why: ariacluster group show {found.id}"
+            f"To see why: ariacluster show {found.id} --files all"
         )
 
 
@@ -149,9 +161,10 @@ def _print_saved(output: Output, saved: list[SavedFile]) -> None:
         output.sentence(Text(plain(f"{file.path}  {units.format_size(file.length)}")))
 
 
+@with_selection()
 async def share(
     invocation: Invocation,
-    task: TaskArgument,
+    selection: Selection,
     file: Annotated[
         int | None, typer.Option("--file", metavar="N", min=1, help="Share only this file, from 1.")
     ] = None,
@@ -163,22 +176,45 @@ async def share(
             help=f"How long the link works: 1h, 7d. Default: {DEFAULT_SHARE_LIFETIME_S // units.DAY}d.",
         ),
     ] = None,
-    revoke: Annotated[bool, typer.Option("--revoke", help="Revoke all links to this task's files.")] = False,
-) -> None:
-    """Create a link to the files of a completed task, for a phone or another person on your network.
+    revoke: Annotated[bool, typer.Option("--revoke", help="Revoke all links to these downloads.")] = False,
+    yes: YesOption = False,
+) -> int:
+    """Create a link to a download, for a phone or another person.
 
-    The link works until it expires or you revoke it. Several files come as one zip archive.
+    The link works on your network until it expires or you revoke it. Several files come as one zip archive.
     """
     request = ShareRequest() if lifetime is None else ShareRequest(expires_in=_parse_lifetime(lifetime))
+    request = replace(request, file=file or 0)
     output = invocation.output
     async with invocation.client() as client:
-        task = await resolve_name(client, task, needs_files=not revoke)
         if revoke:
-            output.say(await client.revoke_links(task))
-            return
-        link = await client.share(task, replace(request, file=file or 0))
+
+            async def revoke_links(task_id: str) -> None:
+                output.say(await client.revoke_links(task_id))
+
+            targets = await select(output, client, selection, question="Revoke the links to {}?", yes=yes)
+            _, code = await for_each(output, targets, revoke_links)
+            return code
+        targets = await select(
+            output, client, selection, applies=has_files, needs_files=True, question="Share {}?", yes=yes
+        )
+
+        async def create_link(task_id: str) -> object:
+            link = await client.share(task_id, request)
+            if not selection.is_single:
+                output.note(targets[task_id], style="bold")
+            _print_link(output, link)
+            return link
+
+        links, code = await for_each(output, targets, create_link)
+    print_json(output, selection, links)
+    return code
+
+
+def _print_link(output: Output, link: ShareResource) -> None:
+    if output.format == "ndjson":
+        output.record(link)
     if not output.for_people:
-        output.document(link)
         return
     output.sentence(Text(link.url, no_wrap=True, overflow="ignore"))
     if output.live:

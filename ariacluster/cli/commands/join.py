@@ -44,7 +44,7 @@ def add_to(app: typer.Typer) -> None:
 async def join(
     invocation: Invocation, target: Target = "", yes: YesOption = False, config: ConfigOption = None, **options: Any
 ) -> int:
-    """Join the cluster of another machine.
+    """Join the cluster of another node.
 
     Your downloads move along, and so do the other nodes of your cluster. Of two open clusters, the smaller one moves; on
     the larger one, this prints the command to run on the other.

@@ -1,4 +1,4 @@
-"""`task`: list, show and follow tasks. The commands that change tasks are in `actions`."""
+"""`ls`, `show` and `watch`: look at downloads."""
 
 import sys
 from contextlib import suppress
@@ -8,48 +8,42 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands import actions, get_share, verify
-from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.group_view import file_lines
 from ariacluster.cli.output import Output
-from ariacluster.cli.progress_view import watch_all, watch_tasks
-from ariacluster.cli.task_list_watch import watch_list
+from ariacluster.cli.progress_view import watch_matching, watch_tasks
+from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
-from ariacluster.cli.task_selection import find_task, first_tasks, read_references
+from ariacluster.cli.task_selection import Selection, first_tasks, for_each, print_json, select, with_selection
 from ariacluster.cli.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import LiveResource, TaskFileResource, TaskResource
+from ariacluster.protocol.resources import FILE_STATES, LiveResource, TaskFileResource, TaskResource
 
 SHOWN_FILES = 20
 """Files of a group that fit on a screen together with its details."""
 
+FILE_CHOICES = ("all", *FILE_STATES)
+"""The values of `show --files`."""
+
 
 def add_to(app: typer.Typer) -> None:
-    examples = [
-        "ariacluster task ls --status failed      # what failed, and why",
-        "ariacluster task show 1f2e3d4c           # all details of a task, and where its files are",
-        "ariacluster task retry --status failed   # try all failed downloads again",
-        "ariacluster task move 1f2e3d4c --to nas  # continue a download on another node",
-    ]
-    tasks = group("task", "List, follow and change downloads.", examples)
-    app.add_typer(tasks)
     ls_examples = [
-        "ariacluster task ls",
-        "ariacluster task ls --status failed,pending --sort -updated",
-        "ariacluster task ls --node nas --search debian --watch",
-        "ariacluster task ls --all -o ndjson | jq -r .url",
+        "ariacluster ls",
+        "ariacluster ls --status failed,pending --sort -updated",
+        "ariacluster ls --node nas --search debian",
+        "ariacluster ls --all -o ndjson | jq -r .url",
     ]
-    command(tasks, "ls", examples=ls_examples)(ls)
-    command(tasks, "show", examples=["ariacluster task show 1f2e3d4c", "ariacluster task show 1f2e3d4c -o json"])(show)
-    command(tasks, "watch", examples=["ariacluster task watch", "ariacluster task watch 1f2e3d4c"])(watch)
-    get_share.add_to(tasks)
-    verify.add_to(tasks)
-    actions.add_to(tasks)
-    command(app, "tasks", hidden=True, examples=["ariacluster tasks"])(ls)
+    command(app, "ls", examples=ls_examples)(ls)
+    show_examples = [
+        "ariacluster show debian.iso",
+        "ariacluster show --status failed",
+        "ariacluster show photos --files failed",
+    ]
+    command(app, "show", examples=show_examples)(show)
+    command(app, "watch", examples=["ariacluster watch", "ariacluster watch debian.iso"])(watch)
 
 
 async def ls(
@@ -71,11 +65,12 @@ async def ls(
         int, typer.Option("--limit", "-n", metavar="N", min=1, help="Show at most N tasks.")
     ] = routes.DEFAULT_LIMIT,
     everything: Annotated[bool, typer.Option("--all", "-a", help="Show all tasks, without a limit.")] = False,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Update continuously until Ctrl-C.")] = False,
+    folders: Annotated[bool, typer.Option("--folders", help="List only folders and models.")] = False,
 ) -> None:
-    """List the tasks, by default in the order they were added. A group is one row; `group show` lists its files.
+    """List the downloads.
 
-    If there are more than the limit, you see the running ones, then those that wait, then those that finished last.
+    They come in the order they were added. If there are more than the limit, you see the running ones, then those that
+    wait, then those that finished last. A folder is one row; `show` lists its files. For live progress, use `watch`.
     """
     if sort.removeprefix("-") not in ("", *routes.SORTS):
         raise typer.BadParameter(
@@ -84,20 +79,21 @@ async def ls(
     matching = filter_of(state, node, tag, search)
     output = invocation.output
     async with invocation.client() as client:
-        if watch:
-            await watch_list(output, client, matching, sort)
-            return
-        if everything and output.format == "ndjson":
+        if everything and output.format == "ndjson" and not folders:
             await _print_pages(output, client, matching, sort)
             return
-        tasks, total = await first_tasks(client, matching, sort or "created", sys.maxsize if everything else limit)
-        if total > len(tasks) and not (sort or everything):
+        max_count = sys.maxsize if everything else limit
+        tasks, total = await first_tasks(client, matching, sort or "created", sys.maxsize if folders else max_count)
+        if folders:  # The API has no such filter.
+            groups = [task for task in tasks if task.group]
+            tasks, total = groups[:max_count], len(groups)
+        elif total > len(tasks) and not (sort or everything):
             tasks, total = await first_tasks(client, matching, "", limit)
     if not output.for_people:
         output.document(tasks)
         return
     if not tasks:
-        description = describe_filter(matching)
+        description = ", ".join(filter(None, ["folders" if folders else "", describe_filter(matching)]))
         output.note(
             f"No matching tasks ({description})." if description else "No tasks yet. Add one: ariacluster add URL"
         )
@@ -117,26 +113,78 @@ async def _print_pages(output: Output, client: NodeClient, matching: TaskFilter,
         output.document(page.tasks)
 
 
-async def show(invocation: Invocation, task: actions.TaskArgument) -> None:
-    """Show all details of a task.
+@with_selection()
+async def show(
+    invocation: Invocation,
+    selection: Selection,
+    files: Annotated[
+        str | None,
+        typer.Option(
+            "--files",
+            metavar="WHICH",
+            help=f"List only a folder's files, each with its status and error: {', '.join(FILE_CHOICES)}.",
+            autocompletion=lambda: FILE_CHOICES,
+        ),
+    ] = None,
+) -> int:
+    """Show the details of downloads, and where their files are.
 
-    Its status and what it waits for, its copies and transfers, the downloaded pieces, and past errors.
-    If other nodes relay parts of the download, how much each has fetched.
-    For a paused torrent, all its files with their numbers for the option `select-file`.
+    You see what a download waits for, its copies, its pieces, past errors, and the first files of a folder.
+    A paused torrent shows all its files, with their numbers for the option `select-file`.
     """
+    if files not in (None, *FILE_CHOICES):
+        raise typer.BadParameter(
+            f"Unknown status {files!r}. Valid values: {', '.join(FILE_CHOICES)}.", param_hint="--files"
+        )
+    output = invocation.output
     async with invocation.client() as client:
-        found = await find_task(client, task)
-        if found.locations:
-            with suppress(AriaClusterError):
-                await client.files(found.id)  # makes the node look whether they are still there
-            found = await client.task(found.id)
-        if not invocation.output.for_people:
-            invocation.output.document(found)
-            return
-        live = await _live_details(client, found)
-        files = await _group_files(client, found)
-    lines = task_details(found, invocation.output.width, datetime.now(UTC), live=live)
-    invocation.output.lines([*lines, *files])
+        targets = await select(output, client, selection, applies=lambda task: files is None or task.group)
+        first_id = next(iter(targets), None)
+
+        async def show_one(task_id: str) -> object:
+            if output.for_people and task_id != first_id:
+                output.lines([Text()])
+            if files is None:
+                return await _print_details(output, client, task_id)
+            if output.for_people and not selection.is_single:
+                output.sentence(Text(plain(targets[task_id]), style="bold"))
+            return await _print_files(output, client, task_id, "" if files == "all" else files)
+
+        results, code = await for_each(output, targets, show_one)
+    print_json(output, selection, results)
+    return code
+
+
+async def _print_details(output: Output, client: NodeClient, task_id: str) -> TaskResource:
+    """Print a task and return it. With `-o json`, only return it."""
+    task = await client.task(task_id)
+    if task.locations:
+        with suppress(AriaClusterError):
+            await client.files(task.id)  # This makes the node look whether they are still there.
+        task = await client.task(task.id)
+    if output.for_people:
+        details = task_details(task, output.width, datetime.now(UTC), live=await _live_details(client, task))
+        output.lines([*details, *await _group_files(client, task)])
+    elif output.format == "ndjson":
+        output.record(task)
+    return task
+
+
+async def _print_files(output: Output, client: NodeClient, task_id: str, status: str) -> list[TaskFileResource]:
+    """Print a task's files page by page. With `-o json`, return them instead."""
+    collected: list[TaskFileResource] = []
+    count = 0
+    async for page in client.file_pages(task_id, status=status):
+        count += len(page.files)
+        if output.for_people:
+            output.lines(file_lines(page.files))
+        elif output.format == "ndjson":
+            output.document(page.files)
+        else:
+            collected += page.files
+    if not count:
+        output.note("No matching files.")
+    return collected
 
 
 async def _group_files(client: NodeClient, task: TaskResource) -> list[Text]:
@@ -153,7 +201,7 @@ async def _group_files(client: NodeClient, task: TaskResource) -> list[Text]:
                 break
     lines = [Text(), Text("Files", style="bold"), *file_lines(files[:SHOWN_FILES])]
     if count > len(files[:SHOWN_FILES]):
-        lines.append(Text(f"To list all {count:,} files: ariacluster group show {task.id} --all", style="dim"))
+        lines.append(Text(f"To list all {count:,} files: ariacluster show {task.id} --files all", style="dim"))
     return lines
 
 
@@ -167,24 +215,18 @@ async def _live_details(client: NodeClient, task: TaskResource) -> LiveResource 
         return None
 
 
-async def watch(
-    invocation: Invocation,
-    tasks: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="TASK",
-            help="Names, ids, or the first digits of ids; - reads them from stdin. Default: all unfinished tasks.",
-            autocompletion=complete_tasks,
-        ),
-    ] = None,
-) -> int:
-    """Follow tasks until they finish, and all reachable nodes have their copies. Ctrl-C stops watching, not the downloads.
+@with_selection(default_is_all=True)
+async def watch(invocation: Invocation, selection: Selection) -> int:
+    """Show the progress of downloads until they finish.
+
+    By default, it follows all that are neither finished nor paused, also new ones. It ends when all reachable nodes
+    have their copies, with exit code 1 if a download has failed. Ctrl-C stops watching, not the downloads.
 
     `-o ndjson` prints an object whenever the status, node or attempt changes, or what the files wait for;
-    `-o json` prints the tasks at the end.
+    `-o json` prints the downloads at the end.
     """
     async with invocation.client() as client:
-        if not tasks:
-            return await watch_all(invocation, client)
-        found = {task.id: task for task in [await find_task(client, ref) for ref in read_references(tasks)]}
-        return await watch_tasks(invocation, client, list(found.values()))
+        if not selection.names:
+            return await watch_matching(invocation, client, selection.matching)
+        found = [await client.task(task_id) for task_id in await select(invocation.output, client, selection)]
+        return await watch_tasks(invocation, client, found)

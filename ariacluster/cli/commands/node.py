@@ -1,4 +1,4 @@
-"""`node`: list, drain, configure and remove nodes."""
+"""`node`: show, limit, drain and remove nodes."""
 
 import asyncio
 from datetime import UTC, datetime
@@ -31,17 +31,16 @@ Node = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster node ls                           # status, load, disk space and address of all nodes",
-        "ariacluster node drain nas --wait             # empty a node before you switch it off",
-        "ariacluster node set nas --download-limit 5M  # limit the speed of a node",
+        "ariacluster node status                       # load, disk and address of each",
+        "ariacluster node set nas --download-limit 5M  # limit the speed of one",
+        "ariacluster node drain nas --wait             # before you switch it off",
+        "ariacluster node rm nas                       # its machine has died",
     ]
-    nodes = group("node", "List, drain, configure and remove nodes.", examples)
+    nodes = group("node", "Show, limit, drain and remove nodes.", examples)
     app.add_typer(nodes)
-    command(nodes, "ls", examples=["ariacluster node ls", "ariacluster node ls -o json"])(ls)
-    command(nodes, "show", examples=["ariacluster node show nas"])(show)
-    drain_examples = ["ariacluster node drain nas", "ariacluster node drain nas --finish-within 10m --wait"]
+    command(nodes, "status", examples=["ariacluster node status", "ariacluster node status nas"])(status)
+    drain_examples = ["ariacluster node drain nas --finish-within 10m --wait", "ariacluster node drain nas --undo"]
     command(nodes, "drain", examples=drain_examples)(drain)
-    command(nodes, "undrain", examples=["ariacluster node undrain nas"])(undrain)
     set_examples = [
         "ariacluster node set nas --slots 8 --download-limit 5M",
         "ariacluster node set nas --slots own --download-limit 0 --upload-limit 500k",
@@ -49,23 +48,24 @@ def add_to(app: typer.Typer) -> None:
     command(nodes, "set", examples=set_examples)(set_)
     rm_examples = ["ariacluster node rm nas", "ariacluster node rm nas --deliver-to workstation --yes"]
     command(nodes, "rm", examples=rm_examples)(node_removal.rm)
-    command(app, "workers", hidden=True, examples=["ariacluster workers"])(ls)
 
 
-async def ls(invocation: Invocation) -> None:
-    """List the nodes with their status, load, disk space and address."""
+async def status(
+    invocation: Invocation,
+    node: Annotated[
+        str | None, typer.Argument(metavar="NODE", help="Show all details of this node.", autocompletion=complete_nodes)
+    ] = None,
+) -> None:
+    """Show the status, load, disk space and address of the nodes."""
     async with invocation.client() as client:
+        if node is not None:
+            _show(invocation, await client.node(node))
+            return
         nodes = await client.nodes()
     if invocation.output.for_people:
         invocation.output.lines(node_table(nodes, invocation.output.width, datetime.now(UTC)))
     else:
         invocation.output.document(nodes)
-
-
-async def show(invocation: Invocation, node: Node) -> None:
-    """Show all details of a node."""
-    async with invocation.client() as client:
-        _show(invocation, await client.node(node))
 
 
 async def drain(
@@ -82,6 +82,7 @@ async def drain(
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until the node is empty. Ctrl-C stops waiting, not draining.")
     ] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Stop draining: the node accepts downloads again.")] = False,
 ) -> int:
     """Empty a node before you switch it off.
 
@@ -92,18 +93,14 @@ async def drain(
         raise typer.BadParameter(
             f"{finish_within!r} is not a duration. Examples: 90s, 10m, 1h30m.", param_hint="--finish-within"
         )
+    if undo and (wait or seconds):
+        raise typer.BadParameter("It takes neither `--wait` nor `--finish-within`.", param_hint="--undo")
     async with invocation.client() as client:
-        drained = await client.drain(node, finish_within=seconds)
+        drained = await (client.undrain(node) if undo else client.drain(node, finish_within=seconds))
         if wait:
             return await _wait_until_empty(invocation, client, drained)
     _print_drain(invocation, drained)
     return ExitCode.DONE
-
-
-async def undrain(invocation: Invocation, node: Node) -> None:
-    """Stop draining: the node accepts tasks again."""
-    async with invocation.client() as client:
-        _print_drain(invocation, await client.undrain(node))
 
 
 async def set_(
@@ -159,7 +156,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
                 return ExitCode.DONE
             node = found if found.tasks_left else await client.node(node.id, check_copies=True)
     except asyncio.CancelledError:
-        output.say(f"{node.name} continues to drain. To stop it: ariacluster node undrain {node.name}")
+        output.say(f"{node.name} continues to drain. To stop it: ariacluster node drain {node.name} --undo")
         raise
     if output.format == "json":
         output.document(node)

@@ -19,7 +19,7 @@ from ariacluster.domain.task import HERE
 from ariacluster.messages import to_text
 from ariacluster.protocol.removal import RemovalResource
 
-RETRY_COMMAND = "ariacluster task retry --status attention"
+RETRY_COMMAND = "ariacluster retry --status attention"
 
 
 async def rm(

@@ -63,7 +63,7 @@ def add_to(app: typer.Typer) -> None:
         "sudo ariacluster service install              # start it with the machine, as its own user",
         "ariacluster service remove",
     ]
-    services = group("service", "Run a node with systemd.", examples)
+    services = group("service", "Start a node at boot, with systemd.", examples)
     app.add_typer(services)
     command(services, "install", examples=examples[:-1])(install)
     command(services, "remove", examples=examples[-1:])(remove)

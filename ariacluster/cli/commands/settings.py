@@ -8,8 +8,7 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.cli.task_options import node_on_this_machine
@@ -75,66 +74,62 @@ def _complete_pair(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster settings get                     # all settings with their values and meaning",
-        "ariacluster settings set slots=8             # 8 parallel downloads per node",
-        "ariacluster settings set min_free=5GB slots= # an empty value restores the default",
+        "ariacluster settings                 # all, with values and meaning",
+        "ariacluster settings deliver_to=nas  # where finished files go",
+        "ariacluster settings speed_limit=5M  # for all nodes together",
+        "ariacluster settings speed_limit     # print one value",
+        "ariacluster settings speed_limit= deliver_to=  # reset both",
+        "ariacluster settings origin_limits.mirror.example.org=4",
     ]
-    settings = group("settings", "Show and change the settings of the cluster.", examples)
-    app.add_typer(settings)
-    command(settings, "get", examples=["ariacluster settings get", "ariacluster settings get strategy"])(get)
-    set_examples = [
-        "ariacluster settings set strategy=round_robin",
-        "ariacluster settings set origin_connections=16 origin_limits.mirror.example.org=4",
-        "ariacluster settings set origin_limits.mirror.example.org= min_free=2GB",
-        "ariacluster settings set node_timeout=1m slots=8 retry_delay=10s",
-    ]
-    command(settings, "set", examples=set_examples)(set_)
+    command(app, "settings", examples=examples)(show_or_change)
 
 
-async def get(
+async def show_or_change(
     invocation: Invocation,
-    key: Annotated[
-        str | None,
+    pairs: Annotated[
+        list[str] | None,
         typer.Argument(
-            metavar="KEY",
-            help="Print only the value of this setting.",
-            autocompletion=lambda: list(SETTINGS),
+            metavar="KEY[=VALUE]",
+            help="KEY prints a setting, KEY=VALUE changes it, and KEY= resets it. You can change several at once.",
+            autocompletion=_complete_pair,
         ),
     ] = None,
-) -> int:
-    """Show the settings."""
+) -> None:
+    """Show or change settings, such as the speed limit.
+
+    They apply to all nodes. Without arguments, it lists all settings and what they mean.
+    """
+    if not pairs:
+        await _get(invocation, None)
+    elif len(pairs) == 1 and "=" not in pairs[0]:
+        await _get(invocation, pairs[0])
+    else:
+        await _change(invocation, pairs)
+
+
+async def _get(invocation: Invocation, key: str | None) -> None:
     if key is not None and key not in SETTINGS:
         raise _unknown_setting(key, "KEY")
     async with invocation.client() as client:
         settings, nodes = await client.settings(), await client.nodes()
     if key is None:
         _show(invocation, settings, nodes, SETTINGS)
-        return ExitCode.DONE
+        return
     if not invocation.output.for_people:
         invocation.output.document({key: getattr(settings, key)})
-        return ExitCode.DONE
+        return
     value = _in_effect(key, settings, nodes)
     if isinstance(value, bool):
         value = format_value(key, value)
-    text = "" if value is None else f"{value:.15g}" if isinstance(value, float) else str(value)
+    elif isinstance(value, float):
+        value = f"{value:.15g}"
+    text = "" if value is None else str(value)
     lines = [f"{name}={single}" for name, single in value.items()] if isinstance(value, dict) else [text]
     for line in lines:
         invocation.output.sentence(Text(plain(line)))
-    return ExitCode.DONE
 
 
-async def set_(
-    invocation: Invocation,
-    pairs: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="KEY=VALUE",
-            help="One or more settings to change.",
-            autocompletion=_complete_pair,
-        ),
-    ],
-) -> None:
-    """Change settings for all nodes."""
+async def _change(invocation: Invocation, pairs: list[str]) -> None:
     patch = _parse_patch(pairs)
     async with invocation.client(sends_password=bool(patch.hf_token)) as client:
         invocation.output.arguments |= {key: key for key in SETTINGS}
@@ -142,14 +137,6 @@ async def set_(
             patch = msgspec.structs.replace(patch, deliver_to=await node_on_this_machine(client, "deliver_to"))
         changed = [key for key in SETTINGS if getattr(patch, key) is not msgspec.UNSET]
         _show(invocation, await client.update_settings(patch), await client.nodes(), changed)
-
-
-set_.__doc__ = "\n\n".join(
-    [
-        "Change settings for all nodes. KEY= or KEY=default resets a setting.",
-        *(f"{key}: {setting.help}." for key, setting in SETTINGS.items()),
-    ]
-)
 
 
 def _parse_patch(pairs: list[str]) -> SettingsPatch:
@@ -188,7 +175,7 @@ def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
     if key == "slots":
         return {node.name: node.total_slots for node in nodes}
     if key in ("node_timeout", "forget_after"):
-        return {node.name: getattr(node, key) for node in [one for one in nodes if one.role == "leader"] or nodes}
+        return {node.name: getattr(node, key) for node in [node for node in nodes if node.role == "leader"] or nodes}
     return {}
 
 
@@ -201,7 +188,7 @@ def _in_effect(key: str, settings: ClusterSettings, nodes: list[NodeResource]) -
 
 
 def format_value(key: str, value: Any) -> str:
-    """Return the value of a setting as `settings set` accepts it, or the values of several nodes."""
+    """Return the value of a setting as `settings` accepts it, or the values of several nodes."""
     if value is None:
         return ""
     if isinstance(value, dict):

@@ -24,7 +24,7 @@ async def status(
         bool, typer.Option("--watch", "-w", help="Update continuously in full screen; q or Ctrl-C ends it.")
     ] = False,
 ) -> None:
-    """Show the leader, the nodes and the number of tasks.
+    """Show the nodes, what they do, and any problems.
 
     `--watch -o ndjson` prints a JSON object whenever something changes, at most once a second.
     """

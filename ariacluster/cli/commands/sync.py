@@ -1,133 +1,97 @@
-"""`group`: list and synchronize groups. `add` creates them, and the commands for tasks do everything else."""
+"""`sync`: download what is new in folders and models."""
 
-from datetime import UTC, datetime
 from typing import Annotated
 
 import typer
 from msgspec.structs import replace
+from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands import ls_show_watch as task_commands
-from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, file_lines, listing_spinner, note_odd_entries
+from ariacluster.cli.group_view import change_lines, listing_spinner, note_odd_entries
+from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import watch_tasks
+from ariacluster.cli.prompt import YesOption
+from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import ExcludeOption, ReplaceOption, WatchOption
-from ariacluster.cli.task_selection import find_task
-from ariacluster.cli.task_view import task_table
+from ariacluster.cli.task_selection import Selection, for_each, print_json, select, with_selection
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NotEnoughSpace
-from ariacluster.protocol.groups import SyncRequest
-from ariacluster.protocol.resources import FILE_STATES, TaskFileResource
-
-GroupArgument = Annotated[
-    str, typer.Argument(metavar="GROUP", help="The group's name or id.", autocompletion=complete_tasks)
-]
+from ariacluster.protocol.groups import GroupResult, SyncRequest
+from ariacluster.protocol.resources import TaskResource
 
 
 def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster add --recursive https://example.org/photos/  # add a folder as a group",
-        "ariacluster group sync photos                            # download what is new in it",
-        "ariacluster task edit photos --copies 2                  # the commands for tasks take a group, too",
-        "ariacluster task edit photos --every 1d --replace        # keep it up to date",
+        "ariacluster sync photos --dry-run",
+        "ariacluster sync photos --replace --watch",
+        "ariacluster sync --all",
     ]
-    groups = group("group", "List and update folders, models and named lists of links.", examples)
-    app.add_typer(groups)
-    command(groups, "ls", examples=["ariacluster group ls"])(ls)
-    show_examples = ["ariacluster group show photos", "ariacluster group show photos --status failed"]
-    command(groups, "show", examples=show_examples)(show)
-    sync_examples = ["ariacluster group sync photos --dry-run", "ariacluster group sync photos --replace --watch"]
-    command(groups, "sync", examples=sync_examples)(sync)
+    command(app, "sync", examples=examples)(sync)
 
 
-async def ls(invocation: Invocation) -> None:
-    """List the groups."""
-    output = invocation.output
-    async with invocation.client() as client:
-        groups = [task async for task in client.each_task() if task.group]
-    if not output.for_people:
-        output.document(groups)
-    elif groups:
-        output.lines(task_table(groups, output.width, datetime.now(UTC), whole_ids=not output.console.is_terminal))
-    else:
-        output.note("No groups yet. Add one: ariacluster add --recursive URL")
-
-
-async def show(
-    invocation: Invocation,
-    ref: GroupArgument,
-    status: Annotated[
-        str | None,
-        typer.Option(
-            "--status",
-            metavar="STATUS",
-            help=f"List the files with this status: {', '.join(FILE_STATES)}.",
-            autocompletion=lambda: FILE_STATES,
-        ),
-    ] = None,
-    everything: Annotated[bool, typer.Option("--all", "-a", help="List all files.")] = False,
-) -> None:
-    """Show a group and its first files. With `--all` or `--status`, list only the files, each with its status and error."""
-    if status is None and not everything:
-        await task_commands.show(invocation, ref)
-        return
-    if status not in (None, *FILE_STATES):
-        raise typer.BadParameter(
-            f"Unknown status {status!r}. Valid statuses: {', '.join(FILE_STATES)}.", param_hint="--status"
-        )
-    output = invocation.output
-    collected: list[TaskFileResource] = []
-    count = 0
-    async with invocation.client() as client:
-        task = await find_task(client, ref)
-        async for page in client.file_pages(task.id, status=status or ""):
-            count += len(page.files)
-            if output.for_people:
-                output.lines(file_lines(page.files))
-            elif output.format == "ndjson":
-                output.document(page.files)
-            else:
-                collected += page.files
-    if output.format == "json":
-        output.document(collected)
-    elif not count:
-        output.note("No matching files.")
-
-
+@with_selection()
 async def sync(
     invocation: Invocation,
-    ref: GroupArgument,
+    selection: Selection,
     replace_changed: ReplaceOption = False,
     exclude: ExcludeOption = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what has changed.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Add the files even if they don't fit.")] = False,
     watch: WatchOption = False,
+    yes: YesOption = False,
 ) -> int:
-    """Compare a group with its source, and download the new, failed and missing files. Nothing is deleted.
+    """Download what is new in folders and models.
 
-    `--exclude` lets a group complete without files that keep failing, or that its listing can't read. It also works for a
-    named list of links.
+    It also retries failed and missing files, and deletes nothing. To sync every day, use `edit NAME --every 1d`.
+    `--exclude` lets a folder complete without files that keep failing, or that its listing can't read. That also works
+    for a folder that you have made from links.
     """
     output = invocation.output
     request = SyncRequest(replace=replace_changed, exclude=exclude or [], dry_run=dry_run, force=force)
+
+    def can_sync(task: TaskResource) -> bool:
+        """A list of links has no source to compare with."""
+        return task.group is not None and bool(task.group.source or exclude)
+
     async with invocation.client() as client:
-        with listing_spinner(output):
-            result = await client.sync_group(ref, request)
-        note_odd_entries(output, result.changes)
-        if output.for_people:
-            output.lines(change_lines(result.changes, replace=replace_changed))
-        elif output.format == "ndjson":
-            output.record(result)
+        targets = await select(output, client, selection, applies=can_sync, question="Sync {}?", yes=yes or dry_run)
+
+        async def sync_one(task_id: str) -> GroupResult:
+            if output.for_people and not selection.is_single:
+                output.sentence(Text(plain(targets[task_id]), style="bold"))
+            return await _sync(output, client, task_id, request, is_watched=watch)
+
+        results, code = await for_each(output, targets, sync_one)
         if dry_run:
             output.note("This was a dry run. Nothing was changed.")
-        elif watch:
-            return await watch_tasks(invocation, client, [result.task], lambda tasks: replace(result, task=tasks[0]))
-        elif result.task.status == "paused":
-            output.note(
-                result.task.reason or f"It is paused. To download the files: ariacluster resume {result.task.id}"
-            )
-    if output.format == "json":
-        output.document(result)
-    if result.space_problem and not force:
-        raise NotEnoughSpace(result.space_problem)
-    return ExitCode.DONE
+        elif watch and results:
+
+            def document(tasks: list[TaskResource]) -> object:
+                latest = {task.id: task for task in tasks}
+                finished = [replace(result, task=latest[result.task.id]) for result in results]
+                return finished[0] if selection.is_single else finished
+
+            return await watch_tasks(invocation, client, [result.task for result in results], document) or code
+    print_json(output, selection, results)
+    for result in results:
+        if result.space_problem and not force:
+            output.problem(NotEnoughSpace(result.space_problem), about={"id": result.task.name})
+            code = code or ExitCode.FAILED
+    return code
+
+
+async def _sync(
+    output: Output, client: NodeClient, task_id: str, request: SyncRequest, *, is_watched: bool
+) -> GroupResult:
+    """Sync one folder, and print its changes."""
+    with listing_spinner(output):
+        result = await client.sync_group(task_id, request)
+    note_odd_entries(output, result.changes)
+    if output.for_people:
+        output.lines(change_lines(result.changes, replace=request.replace))
+    elif output.format == "ndjson":
+        output.record(result)
+    if result.task.status == "paused" and not (request.dry_run or is_watched):
+        output.note(result.task.reason or f"It is paused. To download the files: ariacluster resume {result.task.id}")
+    return result

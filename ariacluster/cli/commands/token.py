@@ -19,7 +19,6 @@ def add_to(app: typer.Typer) -> None:
     app.add_typer(tokens)
     command(tokens, "create", examples=examples)(create)
     command(tokens, "list", examples=["ariacluster token list"])(list_tokens)
-    command(tokens, "ls", examples=["ariacluster token ls"], hidden=True)(list_tokens)
     command(tokens, "revoke", examples=["ariacluster token revoke sonarr"])(revoke)
 
 

@@ -1,9 +1,8 @@
-"""`task verify`: have the nodes check all bytes of finished files, and report what they find."""
+"""`verify`: have the nodes check all bytes of finished files, and report what they find."""
 
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Annotated
 
 import msgspec
 import typer
@@ -11,13 +10,11 @@ from rich.live import Live
 from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import bar
-from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, filter_of
-from ariacluster.cli.task_selection import find_task, read_references
+from ariacluster.cli.task_selection import Selection, select, with_selection
 from ariacluster.cli.task_view import obstacles
 from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.client.client import MAX_IDS, NodeClient
@@ -62,41 +59,30 @@ class Report(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-def add_to(tasks: typer.Typer) -> None:
+def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster task verify 1f2e3d4c",
-        "ariacluster task verify                  # all tasks that have files",
-        "ariacluster task verify --tag kind=backup -o json",
+        "ariacluster verify debian.iso",
+        "ariacluster verify  # all downloads that have files",
+        "ariacluster verify --tag kind=backup -o json",
     ]
-    command(tasks, "verify", examples=examples)(verify)
+    command(app, "verify", examples=examples)(verify)
 
 
-async def verify(
-    invocation: Invocation,
-    tasks: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="TASK",
-            help="Names, ids, or the first digits of ids; - reads them from stdin. Default: all that have files.",
-            autocompletion=complete_tasks,
-        ),
-    ] = None,
-    state: StateOption = None,
-    node: NodeOption = None,
-    tag: TagOption = None,
-    search: SearchOption = None,
-) -> int:
-    """Check finished files against their digests, on every node that has them.
+@with_selection(default_is_all=True)
+async def verify(invocation: Invocation, selection: Selection) -> int:
+    """Check that finished files are intact.
 
+    Every node that has them compares them with their checksums. By default, it checks all downloads.
     A damaged copy is repaired from another one if `--copies` of the task asks for that. Copies on nodes that are offline are
     checked when these are back. Exits with 1 if a copy stays damaged or has files that you have edited, or if no
     copy of a task could be checked. Ctrl-C stops watching only.
     """
-    output, matching = invocation.output, filter_of(state, node, tag, search)
-    if tasks and matching != TaskFilter():
-        raise typer.BadParameter("Give either tasks or a filter, not both.", param_hint="TASK")
+    output = invocation.output
     async with invocation.client() as client:
-        before = await (_start_given(client, read_references(tasks)) if tasks else _start_matching(client, matching))
+        if selection.names:
+            before = await _start_given(client, list(await select(output, client, selection)))
+        else:
+            before = await _start_matching(client, selection.matching)
         verification = Verification(client, before)
         view = VerificationView(output, verification)
         await follow(client, verification, view)
@@ -106,9 +92,9 @@ async def verify(
     return ExitCode.DONE if all(report.ok for report in view.reports) else ExitCode.FAILED
 
 
-async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource]:
+async def _start_given(client: NodeClient, ids: list[str]) -> list[TaskResource]:
     """Start the checks, and return the tasks as they were before."""
-    tasks = {task.id: task for task in [await find_task(client, ref) for ref in refs]}
+    tasks = {task.id: task for task in [await client.task(task_id) for task_id in ids]}
     for task_id in tasks:
         await client.run_action(task_id, "verify")
     return list(tasks.values())
@@ -116,8 +102,7 @@ async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource
 
 async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
     """Like `_start_given`, for the matching tasks that have files."""
-    found = client.each_task(states=matching.status, node=matching.node or "", tags=matching.tag, q=matching.q)
-    tasks = {task.id: task async for task in found if _copies(task)}
+    tasks = {task.id: task async for task in client.each_matching(matching) if _copies(task)}
     ids, started = list(tasks), []
     for start in range(0, len(ids), MAX_IDS):
         started += (await client.bulk_action("verify", TaskFilter(ids=ids[start : start + MAX_IDS]))).done
@@ -246,7 +231,7 @@ class VerificationView:
         facts.append(
             f"reconnecting… {problem}"
             if problem
-            else next((one.reason for one in watch.unfinished if one.delivering), "")
+            else next((task.reason for task in watch.unfinished if task.delivering), "")
         )
         text = plain("  ".join(filter(None, facts)))
         if self._output.live:

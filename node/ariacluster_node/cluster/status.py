@@ -156,7 +156,7 @@ def _holders_of(task: Task) -> _Holders:
 def _attention_problems(troubles: dict[Trouble, int]) -> list[str]:
     kinds = [message(f"attention.kind.{trouble}", n=count) for trouble, count in troubles.items()]
     action = "resume" if troubles.keys() == {Trouble.HELD} else "retry"
-    command = f"ariacluster task {action} --status attention"
+    command = f"ariacluster {action} --status attention"
     return [message("attention.count", n=sum(troubles.values()), kinds=kinds, command=command)] if troubles else []
 
 

@@ -189,10 +189,11 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
     if trouble is Trouble.NO_TARGET:
         values["node"] = task.spec.deliver_to or ""
     if trouble is Trouble.NO_NODE:
-        tags = (f"--tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
-        values["options"] = " ".join(["--node any", *tags])
+        tags = (f"--set-tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
+        values["options"] = " ".join(["--set-node any", *tags])
     if trouble is Trouble.LOGIN:
-        values["arguments"] = shlex.join(filter(None, (task.id, login_host(task))))
+        host = login_host(task)
+        values["arguments"] = shlex.join([task.id, "--host", host] if host else [task.id])
     if trouble is Trouble.NO_SERVER and task.listing:  # A group can't get a new link.
         return message("attention.advice.no_folder_server", id=task.id, name=name_of(task))
     return message(f"attention.advice.{trouble}", **values)

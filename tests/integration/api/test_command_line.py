@@ -31,7 +31,7 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
         return await ariacluster(*arguments, url=node.address)
 
     async def listed(*arguments: str) -> list[dict[str, Any]]:
-        return list(json.loads((await run("task", "ls", "-o", "json", "--all", *arguments)).out))
+        return list(json.loads((await run("ls", "-o", "json", "--all", *arguments)).out))
 
     links = tmp_path / "links.txt"
     links.write_text("\n".join(f"{NEVER}/{number}.iso" for number in range(1200)) + "\ngopher://x\n")
@@ -44,18 +44,18 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
     assert again.code == 1 and first["id"] in again.err and again.err.count("--force") == 1
     assert (await run("add", f"{NEVER}/7.iso", "--force", "--paused")).code == 0
 
-    changed = await run("task", "edit", first["id"], "--priority", "urgent", "--out", "seven.iso", "--tag", "batch=")
+    changed = await run("edit", first["id"], "--priority", "urgent", "--out", "seven.iso", "--set-tag", "batch=")
     assert (changed.code, changed.err) == (0, "") and "seven.iso" in changed.out
     assert len(await listed("--tag", "batch=7")) == 1199
     assert [task["name"] for task in await listed("--search", "SEVEN")] == ["seven.iso"]
     assert (await listed("--sort", "-created"))[-1]["name"] == "0.iso"
-    refused = await run("task", "edit", first["id"], "--dir", "../up")
+    refused = await run("edit", first["id"], "--dir", "../up")
     assert refused.code == 1 and "--dir: " in refused.err
-    assert "seven.iso" in (await run("task", "show", first["id"])).out
+    assert "seven.iso" in (await run("show", first["id"])).out
 
-    assert (await run("task", "rm", "--tag", "batch=7")).code == 1, "no terminal for the confirmation"
-    assert (await run("task", "cancel", "--status", "paused", "--search", "seven", "--yes")).out == "1 task canceled.\n"
-    assert (await run("task", "rm", "--all", "--yes")).out == "1,201 tasks removed.\n"
+    assert (await run("rm", "--tag", "batch=7")).code == 1, "no terminal for the confirmation"
+    assert (await run("cancel", "--status", "paused", "--search", "seven", "--yes")).out == "1 task canceled.\n"
+    assert (await run("rm", "--all", "--yes")).out == "1,201 tasks removed.\n"
     assert await listed() == []
 
     known = [json.loads(line) for line in (await run("events", "--since", "0", "-o", "ndjson")).out.splitlines()]

@@ -89,6 +89,6 @@ async def test_backup_on_another_machine_runs_the_tasks_of_the_lost_one(tmp_path
         await run(spare, "cluster", "recover", "--yes")
         await ask(spare, "POST", f"/tasks/{pinned['id']}/resume")
         await completed(spare, pinned)
-        assert await run(spare, "settings", "get", "node_timeout") == "33\n"
+        assert await run(spare, "settings", "node_timeout") == "33\n"
         await run(spare, "add", "--watch", urls["lost"])
         assert user_files(spare.downloads) == {name: web.body(url) for name, url in urls.items()}

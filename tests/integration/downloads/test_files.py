@@ -92,13 +92,13 @@ async def test_share_file(tmp_path: Path) -> None:
     async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
         _, task = await cluster.nodes[0].post("/tasks", {"url": web.url("data.bin"), "out": NAME})
         await cluster.finished([task["id"]])
-        ran = await ariacluster("task", "share", task["id"], "-o", "json", url=f"http://{cluster.nodes[0].address}")
+        ran = await ariacluster("share", task["id"], "-o", "json", url=f"http://{cluster.nodes[0].address}")
         assert ran.code == 0, ran.err
         path = URL(json.loads(ran.out)["url"]).raw_path
         for node in cluster.nodes:
             assert (await fetch(node, path))[::2] == (200, CONTENT)
             assert (await fetch(node, path, Range="bytes=5-9"))[::2] == (206, CONTENT[5:10])
-        ran = await ariacluster("task", "share", task["id"], "--revoke", url=f"http://{cluster.nodes[1].address}")
+        ran = await ariacluster("share", task["id"], "--revoke", url=f"http://{cluster.nodes[1].address}")
         assert ran.code == 0, ran.err
         for node in cluster.nodes:
             assert (await fetch(node, path))[0] == 404
@@ -149,7 +149,7 @@ async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
         bodies = await asyncio.gather(*(fetch(node, f"/tasks/{task['id']}/files/1") for node in cluster.nodes))
         assert [(status, body == content) for status, _, body in bodies] == [(200, True)] * 2
         target = tmp_path / "saved" / "film.mkv"
-        ran = await ariacluster("task", "get", task["id"], "-O", str(target), url=f"http://{cluster.nodes[0].address}")
+        ran = await ariacluster("get", task["id"], "-O", str(target), url=f"http://{cluster.nodes[0].address}")
         assert (ran.code, target.read_bytes() == content) == (0, True), ran.err
 
 

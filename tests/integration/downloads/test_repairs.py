@@ -67,8 +67,8 @@ async def test_page_of_a_one_time_link_is_kept_after_a_restart(cluster: Cluster,
     await node.stop()
     await node.start("--no-mdns", ANY_CERTIFICATE)
     await cluster.whole()
-    assert f"ariacluster task keep {failed['id']}" in (await cli(cluster, "task", "show", failed["id"])).out
-    assert (await cli(cluster, "task", "keep", failed["id"])).code == 0
+    assert f"ariacluster retry --keep {failed['id']}" in (await cli(cluster, "show", failed["id"])).out
+    assert (await cli(cluster, "retry", "--keep", failed["id"])).code == 0
     [done] = await cluster.finished([failed["id"]], timeout=30)
     assert (cluster.path(done).name, cluster.path(done).read_bytes()) == ("once.zip", PAGE)
     assert origin.requests["/get.zip"] == 1
@@ -122,12 +122,12 @@ async def test_task_continues_when_its_login_host_is_allowed(cluster: Cluster, o
         await node.post(f"/tasks/{task}/pause")
         archive.is_open = False
         await node.post(f"/tasks/{task}/resume")
-        watched = await cli(cluster, "task", "watch", task)
+        watched = await cli(cluster, "watch", task)
         [failed] = await cluster.finished([task])
         assert (failed["login_host"], archive.logins) == (archive.login_host, []), failed
-        assert f"ariacluster task trust {task} {archive.login_host} --user" in watched.err
+        assert f"ariacluster login {task} --host {archive.login_host} --user" in watched.err
         origin.served.clear()
-        ran = await cli(cluster, "task", "trust", task, archive.login_host, "--user", USER, stdin=f"{PASSWORD}\n")
+        ran = await cli(cluster, "login", task, "--host", archive.login_host, "--user", USER, stdin=f"{PASSWORD}\n")
         assert ran.code == 0, ran
         [done] = await cluster.finished([task], timeout=30)
         assert cluster.path(done).read_bytes() == origin.body(FILM)
@@ -139,8 +139,8 @@ async def test_wrong_login_can_be_replaced(cluster: Cluster, tmp_path: Path, sch
     (tmp_path / f"{scheme}.bin").write_bytes(b"private")
     async with (ftp.origin if scheme == "ftp" else sftp.origin)(tmp_path, tmp_path) as server:
         task = await submit(cluster.nodes[0], url=f"{scheme}://ada:wrong@127.0.0.1:{server.port}/{scheme}.bin")
-        assert f"ariacluster task trust {task} --user" in (await cli(cluster, "task", "watch", task)).err
-        ran = await cli(cluster, "task", "trust", task, "--user", "ada", stdin="right\n")
+        assert f"ariacluster login {task} --user" in (await cli(cluster, "watch", task)).err
+        ran = await cli(cluster, "login", task, "--user", "ada", stdin="right\n")
         assert ran.code == 0, ran
         [done] = await cluster.finished([task], timeout=30)
         assert cluster.path(done).read_bytes() == b"private"
@@ -232,7 +232,7 @@ async def test_login_page_behind_a_link_without_an_extension_needs_a_login(clust
     async with scripted(answer) as server:
         model, page = [await taken_for_page(cluster, f"{server.url}/models/{number}") for number in (1, 2)]
         assert (model["needs_login"], model["reason_code"]) == (True, "failure.login_page")
-        assert "--header 'Cookie: NAME=VALUE'" in (await cli(cluster, "task", "show", model["id"])).out
+        assert "--header 'Cookie: NAME=VALUE'" in (await cli(cluster, "show", model["id"])).out
         path = await result_after(cluster, model["id"], "trust", {"hosts": [], "headers": ["Cookie: session=1"]})
         assert await asyncio.to_thread(path.read_bytes) == b"model"
         assert await asyncio.to_thread((await result_after(cluster, page["id"], "keep")).read_bytes) == PAGE

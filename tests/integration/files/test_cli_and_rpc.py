@@ -113,17 +113,17 @@ async def test_copy_and_move_follow_the_task_itself(cluster: Cluster, web: Origi
     a, b, c = cluster.nodes
     task = await steps.download(a, web.put("/album", b"album"))
 
-    assert task["id"] in (await cli(a, "task", "copy", task["id"], "--to", b.name)).out
+    assert task["id"] in (await cli(a, "copy", task["id"], "--to", b.name)).out
     await steps.stored_on(task, a, b)
-    assert (await cli(a, "task", "move", task["id"], "--from", b.name, "--to", c.name)).code == 0
-    ran = await cli(b, "task", "watch", task["id"])
+    assert (await cli(a, "move", task["id"], "--from", b.name, "--to", c.name)).code == 0
+    ran = await cli(b, "watch", task["id"])
 
     assert (ran.code, set(ran.out.split()[-3:])) == (
         0,
         {"album", *(f"{one.name}:{one.downloads}/album" for one in (a, c))},
     )
     await until(lambda: not b.downloads.joinpath("album").exists(), "the file has left", timeout=steps.PATIENCE_S)
-    ran = await cli(a, "task", "move", task["id"], "--from", b.name, "--to", c.name)
+    ran = await cli(a, "move", task["id"], "--from", b.name, "--to", c.name)
     assert ran.code == 1 and "--from: " in ran.err
 
 
@@ -131,13 +131,13 @@ async def test_delivered_task_is_listed_on_its_target(cluster: Cluster, web: Ori
     a, b, _ = cluster.nodes
     task = await steps.download(a, web.put("/listed", b"x"), deliver_to=b.name)
 
-    listed = [task["id"] in (await cli(a, "task", "ls", "--node", node.name)).out for node in (a, b)]
+    listed = [task["id"] in (await cli(a, "ls", "--node", node.name)).out for node in (a, b)]
 
     assert listed == [False, True]
 
 
 def results(ran: Ran) -> tuple[int, dict[str, str]]:
-    """Return the exit code of `task verify -o json` for one task, and the result by node."""
+    """Return the exit code of `verify -o json` for one task, and the result by node."""
     [report] = json.loads(ran.out)
     return ran.code, {copy["node"]: copy["result"] for copy in report["copies"]}
 
@@ -147,18 +147,18 @@ async def test_verify_finds_changed_copy(cluster: Cluster, web: Origin) -> None:
     task = await steps.download(a, web.put("/backup", b"a backup of everything"))
     await steps.ask(a, "POST", f"/tasks/{task['id']}/copy", {"node": b.name})
     await steps.stored_on(task, a, b)
-    verify = ("task", "verify", "--search", "backup")
+    verify = ("verify", "--search", "backup")
     assert results(await cli(c, *verify, "-o", "json")) == (0, {a.name: "intact", b.name: "intact"})
     steps.edit(b.downloads / "backup", keep_time=True)
 
-    ran = await cli(c, "task", "verify", task["id"])
+    ran = await cli(c, "verify", task["id"])
 
     finding = f"{b.name}:{b.downloads}/backup  backup was changed on {b.name} after its download."
     assert (ran.code, ran.out.splitlines()) == (
         1,
         [f"✗ {task['id']}  backup  intact on {a.name}", f"  ✗ damaged  {finding}"],
     )
-    assert finding in (await cli(c, "task", "show", task["id"])).out
+    assert finding in (await cli(c, "show", task["id"])).out
 
 
 async def test_verify_ends_when_repair_is_blocked(cluster: Cluster, web: Origin) -> None:
@@ -168,7 +168,7 @@ async def test_verify_ends_when_repair_is_blocked(cluster: Cluster, web: Origin)
     async with drained(b):
         b.downloads.joinpath("photos").unlink()
 
-        ran = await cli(c, "task", "verify", task["id"])
+        ran = await cli(c, "verify", task["id"])
 
     assert (ran.code, ran.out.splitlines()[-1]) == (1, f"  Waiting for {b.name}: {b.name} is draining.")
 
@@ -183,11 +183,11 @@ async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: O
     try:
         await steps.stored_on(both, a)
 
-        assert results(await cli(b, "task", "verify", both["id"], "-o", "json")) == (
+        assert results(await cli(b, "verify", both["id"], "-o", "json")) == (
             0,
             {a.name: "intact", c.name: "unchecked"},
         )
-        assert results(await cli(b, "task", "verify", alone["id"], "-o", "json")) == (1, {c.name: "unchecked"})
+        assert results(await cli(b, "verify", alone["id"], "-o", "json")) == (1, {c.name: "unchecked"})
     finally:
         await c.start("--no-mdns")
         await cluster.whole()
@@ -204,7 +204,7 @@ async def test_move_of_incomplete_folder_fails_its_watch_and_goes_on_after_retry
     task = await steps.completed(a, await steps.add_metalink(a, web, files, dir="incomplete"))
     (a.downloads / "incomplete/Show/z.nfo").unlink()
     await steps.ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name})
-    assert (await cli(a, "task", "watch", task["id"])).code == 1
+    assert (await cli(a, "watch", task["id"])).code == 1
     await steps.ask(a, "POST", f"/tasks/{task['id']}/retry")
     await steps.stored_on(task, b)
     assert steps.user_files(b.downloads / "incomplete") == files

@@ -215,7 +215,7 @@ async def test_command_notices_deleted_file(cluster: Cluster, web: Origin, comma
     a, b, _ = cluster.nodes
     task = await download(a, web.put(f"/{command}", b"content"))
     (a.downloads / command).unlink()
-    ran = await ariacluster("task", command, task["id"], url=f"http://{b.address}")
+    ran = await ariacluster(command, task["id"], url=f"http://{b.address}")
     assert ran.code == code and text in ran.out + ran.err, ran
 
 

@@ -1,4 +1,4 @@
-"""Finished files as browsers, players and `task get` read them."""
+"""Finished files as browsers, players and `get` read them."""
 
 import asyncio
 import io
@@ -33,7 +33,7 @@ async def test_get_skips_only_a_file_with_the_same_content(cluster: Cluster, web
     task, target = await download(a, url), tmp_path / "report.pdf"
     for content, is_same in ((web.body(url)[:-4] + b"mine", False), (web.body(url), True)):
         target.write_bytes(content)
-        ran = await ariacluster("task", "get", task["id"], "-O", str(tmp_path), url=f"http://{b.address}")
+        ran = await ariacluster("get", task["id"], "-O", str(tmp_path), url=f"http://{b.address}")
         assert (ran.code == 0, "report.pdf" in ran.out) == (is_same, is_same), ran
         assert target.read_bytes() == content
     piped = await launch("get", "report.pdf", "-O", "-", url=f"http://{b.address}")

@@ -68,17 +68,17 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     ]
     preview = (await site.run(*add, "--dry-run")).out
     assert "│  └─ [red]ü.txt" in preview and "2 files" in preview and "(1 left out)" in preview
-    await site.run("task", "show", "trip", code=1)
+    await site.run("show", "trip", code=1)
 
     await site.run(*add, "--wait")
     assert content(site.node.downloads / "in/trip") == files
-    rows = (await site.run("task", "ls")).out
+    rows = (await site.run("ls")).out
     assert "trip/ (2 files)" in rows and ".hidden" not in rows
-    assert "trip/ (2 files)" in (await site.run("group", "ls")).out
-    assert ".hidden" in (await site.run("group", "show", "trip", "--all")).out
-    assert ".hidden" in (await site.run("group", "show", "trip")).out
+    assert "trip/ (2 files)" in (await site.run("ls", "--folders")).out
+    assert ".hidden" in (await site.run("show", "trip", "--files", "all")).out
+    assert ".hidden" in (await site.run("show", "trip")).out
     await site.run("rm", "--data", "--yes", ".hidden", code=1)
-    await site.run("task", "get", "trip", "-O", str(tmp_path))
+    await site.run("get", "trip", "-O", str(tmp_path))
     assert content(tmp_path / "trip") == files
 
 
@@ -107,10 +107,10 @@ async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> Non
     await site.run(
         "add", "-r", site.publish("checked", {"good": "1", "bad": "2", "lost": "4"}), "--node", site.node.name, "--wait"
     )
-    assert "1 task: 1 intact." in (await site.run("task", "verify", "checked")).err
+    assert "1 task: 1 intact." in (await site.run("verify", "checked")).err
     (site.node.downloads / "checked/bad").write_text("3")
     (site.node.downloads / "checked/lost").unlink()
-    report = (await site.run("task", "verify", "checked", code=1)).out
+    report = (await site.run("verify", "checked", code=1)).out
     assert "checked/bad" in report and "checked/lost" in report and "good" not in report
 
 
@@ -121,9 +121,9 @@ async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
     site.publish("notes", {"edited": "11", "added": "3"})
     (site.root / "notes/deleted").unlink()
 
-    report = (await site.run("group", "sync", "notes", "--dry-run")).out
+    report = (await site.run("sync", "notes", "--dry-run")).out
     assert report.split()[:6] == ["new", "added", "changed", "edited", "gone", "deleted"] and "--replace" in report
-    result = json.loads((await site.run("group", "sync", "notes", "--replace", "--wait", "-o", "json")).out)
+    result = json.loads((await site.run("sync", "notes", "--replace", "--wait", "-o", "json")).out)
     assert content(site.node.downloads / "notes") == {"edited": "11", "added": "3", "deleted": "2"}
     assert (result["task"]["status"], result["changes"]["new"]["paths"]) == ("completed", ["added"])
     assert "\n1 gone (1 B), 2 unchanged." in (await site.run("add", "-r", link)).out
@@ -152,7 +152,7 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
     link = site.publish("spared", {"a": (slow := "1" * 1_000_000), "single": "3"})
     await site.run("add", f"{link}single", "--node", site.other.name, "--wait")
     places = ["--node", site.other.name, "--deliver-to", site.node.name]
-    await site.run("add", "--group", "spared", f"{link}a", *places, "--option", "max-download-limit=1K")
+    await site.run("add", "--as-folder", "spared", f"{link}a", *places, "--option", "max-download-limit=1K")
 
     async def is_running() -> bool:
         return bool((await site.node.get("/tasks?name=spared&status=downloading"))[1])
@@ -163,10 +163,10 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
         selection = ["--node", site.other.name, "--search", "spared"]
         process = await launch("rm", "--data", *selection, url=site.node.address, stdin=terminal)
         assert process.stderr and b"Remove 1 task " in await asyncio.wait_for(process.stderr.readuntil(b"[y/N]"), 60)
-        await site.run("task", "edit", "spared", "--option", "max-download-limit=")
-        await site.run("task", "watch", "spared")
-        await site.run("task", "copy", "spared", "--to", site.other.name)  # now the filter selects all of it
-        await site.run("task", "watch", "spared")
+        await site.run("edit", "spared", "--option", "max-download-limit=")
+        await site.run("watch", "spared")
+        await site.run("copy", "spared", "--to", site.other.name)  # now the filter selects all of it
+        await site.run("watch", "spared")
         os.write(keyboard, b"y\n")
         out, _ = await asyncio.wait_for(process.communicate(), 60)
     finally:
@@ -179,17 +179,17 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
 @pytest.mark.slow
 async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_path: Path) -> None:
     link = site.publish("links", {"a": "1"})
-    ran = await site.run("add", "--group", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)
-    assert "task retry" in ran.err
-    [failed] = (await site.run("group", "show", "papers", "--status", "failed")).out.splitlines()
+    ran = await site.run("add", "--as-folder", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)
+    assert "retry" in ran.err
+    [failed] = (await site.run("show", "papers", "--files", "failed")).out.splitlines()
     assert "papers/b" in failed and "404" in failed
-    assert "papers/b" in (await site.run("task", "get", "papers", "-O", str(tmp_path), code=1)).err
+    assert "papers/b" in (await site.run("get", "papers", "-O", str(tmp_path), code=1)).err
     assert content(tmp_path / "papers") == {"a": "1"}
     refused = await site.run("rm", "--data", "--status", "failed", "--search", "papers", code=1)
     assert "0 tasks removed" in refused.out, "there is nothing to confirm"
     site.publish("links", {"b": "2"})
-    await site.run("task", "retry", "papers")
-    await site.run("task", "watch", "papers")
+    await site.run("retry", "papers")
+    await site.run("watch", "papers")
     assert content(site.node.downloads / "papers") == {"a": "1", "b": "2"}
 
 
@@ -197,10 +197,10 @@ async def test_group_completes_without_its_excluded_files(site: Site) -> None:
     link = site.publish("dead", {"a": "1"})
     for name in ("mended", "broken"):
         await site.node.post("/groups", {"text": f"{link}a\n{link}b", "name": name})
-    advice = (await site.run("task", "watch", "mended", code=1)).out.rpartition("`ariacluster ")[2].partition("`")[0]
+    advice = (await site.run("watch", "mended", code=1)).out.rpartition("`ariacluster ")[2].partition("`")[0]
     command = advice.replace("PATTERN", "b")
     assert "1 left out" in (await site.run(*command.split(), "--watch")).out
-    await site.run("task", "watch", "broken", code=1)
+    await site.run("watch", "broken", code=1)
 
 
 async def test_link_added_for_another_node_says_that_it_gets_the_folder(site: Site) -> None:
@@ -219,7 +219,7 @@ async def test_dry_run_of_sync_says_that_files_do_not_fit(site: Site, tmp_path: 
         await site.node.post("/groups", {"url": f"{url}/grown/", "defaults": {"paused": True}})
         site.publish("grown", {"huge": ""})
         os.truncate(site.root / "grown/huge", 10**13)
-        ran = await site.run("group", "sync", "grown", "--dry-run", code=1)
+        ran = await site.run("sync", "grown", "--dry-run", code=1)
     assert "huge" in ran.out and "--force" in ran.err
 
 
@@ -227,8 +227,8 @@ async def test_name_never_selects_a_group_by_chance(site: Site) -> None:
     for name, folder in (("twin", "a"), ("twin", "b"), ("a" * 16, "")):
         body = {"text": f"{site.url}/x", "name": name, "defaults": {"dir": folder, "paused": True}}
         assert (await site.node.post("/groups", body))[0] == 200
-    assert "matches 2 downloads" in (await site.run("task", "rm", "twin", code=1)).err
-    await site.run("task", "show", "a" * 16, code=1)
+    assert "matches 2 downloads" in (await site.run("rm", "twin", code=1)).err
+    await site.run("show", "a" * 16, code=1)
 
 
 async def test_links_of_files_get_the_saved_token(site: Site, tmp_path: Path) -> None:
@@ -270,20 +270,20 @@ async def test_links_of_one_model_are_added_as_if_each_were_alone(site: Site) ->
 
 
 async def test_named_list_refuses_a_token_that_it_would_ignore(site: Site) -> None:
-    ran = await site.run("add", "--group", "g", f"{site.url}/a", "--hf-token", "secret", code=2)
+    ran = await site.run("add", "--as-folder", "g", f"{site.url}/a", "--hf-token", "secret", code=2)
     assert "--header" in ran.err
 
 
 async def test_mirror_of_the_cluster_is_recognized_but_gets_no_saved_token(site: Site, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("secret")
     async with fake_hub("org/public", {"a.bin": b"1"}) as served:
-        await site.run("settings", "set", f"hf_endpoint={served.site.url}")
+        await site.run("settings", f"hf_endpoint={served.site.url}")
         page = f"{served.site.url}/org/public/blob/main/a.bin"
         try:
             await site.run("add", "--watch", "hf://org/public", page, HF_TOKEN_PATH=str(tmp_path / "token"))
             _, task = await site.node.post("/tasks", {"url": page, "paused": True})
         finally:
-            await site.run("settings", "set", "hf_endpoint=")
+            await site.run("settings", "hf_endpoint=")
     assert all((site.node.downloads / name / "a.bin").exists() for name in ("public", "public-a"))
     assert task["urls"] == [page.replace("/blob/", "/resolve/")]
     assert not any("Authorization" in request.headers for request in served.site.requests)
@@ -310,7 +310,7 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
         assert "huge" in ran.out and "\u0301" * 5 not in ran.out
         await preview(f"{hub}/folder/")
         assert tokens == {None}
-        await site.run("settings", "set", f"hf_endpoint={hub}")
+        await site.run("settings", f"hf_endpoint={hub}")
         for arguments in (["hf://org/model"], ["https://huggingface.co/org/model", "--hf-token", "given"]):
             assert f"--hf-endpoint {hub}" in " ".join((await preview(*arguments)).err.split()) and not tokens
         await preview("hf://org/model", "--hf-token", "given", "--hf-endpoint", hub)
@@ -320,11 +320,11 @@ async def test_token_of_the_environment_goes_only_to_the_users_hub(site: Site) -
 async def test_interval_is_set_shown_and_turned_off(site: Site) -> None:
     link = site.publish("daily", {"a.txt": "1"})
     await site.run("add", link, "--every", "1d", "--replace", "--watch")
-    shown = (await site.run("task", "show", "daily")).out
+    shown = (await site.run("show", "daily")).out
     assert "every 1 d, replaces changed files" in shown
     assert "next check" in shown
     await site.run("add", site.publish("weekly", {"a.txt": "1"}), "--every", "7d", "--paused")
-    assert "no longer synced" in (await site.run("task", "rm", "--search", "weekly", "--yes")).err
-    await site.run("task", "edit", "daily", "--every", "off")
-    assert "next check" not in (await site.run("task", "show", "daily")).out
+    assert "no longer synced" in (await site.run("rm", "--search", "weekly", "--yes")).err
+    await site.run("edit", "daily", "--every", "off")
+    assert "next check" not in (await site.run("show", "daily")).out
     assert "Only a folder or model" in (await site.run("add", f"{link}a.txt", "--every", "1d", code=1)).err

@@ -257,7 +257,7 @@ async def test_file_that_contradicts_its_listing_fails(node: Node) -> None:
     async with scripted(folder(files, sizes)) as server:
         failed = await errors(node, group := await add(node, f"{server.url}/d/", "failed", name="wrong"))
     assert failed.keys() == files.keys() and not content(node.downloads / "wrong")
-    assert all(f"group sync {group['id']}" in failed[name] for name in sizes)
+    assert all(f"sync {group['id']}" in failed[name] for name in sizes)
 
 
 async def test_refusals_during_the_download_are_explained(node: Node) -> None:

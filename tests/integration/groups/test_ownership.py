@@ -101,9 +101,9 @@ async def test_watch_says_that_a_file_was_kept(cluster: Cluster, model: Hub) -> 
     nas = cluster.nodes[0]
     group = (await add(nas, model, defaults={"copies": "all"}))["task"]["id"]
     edit(nas, model)
-    ran = await ariacluster("group", "sync", group, "--watch", url=nas.address)
+    ran = await ariacluster("sync", group, "--watch", url=nas.address)
     assert ran.code == 0 and f"{nas.name} has kept your files" in ran.out, ran
-    ran = await ariacluster("task", "verify", group, url=nas.address)
+    ran = await ariacluster("verify", group, url=nas.address)
     assert ran.code == 1 and "! kept" in ran.out, ran
 
 

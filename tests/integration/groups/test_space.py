@@ -81,7 +81,7 @@ async def lacks_room(node: Node, task: Any) -> Any:
 
 
 async def watch(node: Node, task: Any) -> Any:
-    return await ariacluster("task", "watch", task["id"], url=f"http://{node.address}")
+    return await ariacluster("watch", task["id"], url=f"http://{node.address}")
 
 
 def shards(count: int, size: int) -> dict[str, bytes]:

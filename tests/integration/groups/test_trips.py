@@ -107,7 +107,7 @@ async def test_laptop_on_a_trip_gets_finishes_pauses_and_deletes_its_models(tmp_
         assert (stored(laptop, at_home), stored(nas, at_home)) == (updated, MODEL)
         await get(nas, both)
         assert (stored(laptop, both), stored(nas, both)) == ({}, MODEL)
-        assert "only-here" not in (await run(nas, "task", "ls")).out
+        assert "only-here" not in (await run(nas, "ls")).out
 
 
 @pytest.mark.slow

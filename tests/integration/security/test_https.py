@@ -133,7 +133,7 @@ async def check_api(site: Site, url: str, certificate: Path) -> None:
 async def check_command_line(site: Site, url: str, certificate: Path) -> None:
     untrusted = await ariacluster("status", url=url)
     assert untrusted.code and "SSL_CERT_FILE" in untrusted.err
-    shared = await ariacluster("task", "share", site.task, url=url, environ={"SSL_CERT_FILE": str(certificate)})
+    shared = await ariacluster("share", site.task, url=url, environ={"SSL_CERT_FILE": str(certificate)})
     assert url.replace("127.0.0.1", NAMES[0]) in shared.out, shared.err
     assert local_nodes.owner_access(url) == (f"http://{site.node.address}", site.node.token)
     async with NodeClient(f"http://{site.node.address}", token=site.token) as client:

@@ -117,7 +117,7 @@ async def test_suggested_file_names_are_safe_on_windows(site: Site) -> None:
 
 
 async def test_get_with_short_id_saves_safe_names(site: Site, tmp_path: Path) -> None:
-    ran = await ariacluster("task", "get", site.task[:4], "-O", str(tmp_path), url=f"http://{site.other.address}")
+    ran = await ariacluster("get", site.task[:4], "-O", str(tmp_path), url=f"http://{site.other.address}")
     assert ran.code == 0, ran.err
     check_harmless(await asyncio.to_thread(lambda: [path.name for path in (tmp_path / "album").iterdir()]))
 

@@ -219,13 +219,11 @@ async def test_command_line_needs_nothing_on_the_machine_and_a_token_elsewhere(l
     async with origin.serving() as server:
         added = await run("add", "--watch", server.url("/bytes/1000/film"))
         assert added.code == 0, added.err
-    refused = await run("task", "ls", environ=elsewhere)
+    refused = await run("ls", environ=elsewhere)
     assert refused.code == 1
     assert "token create" in refused.err
     assert "ARIACLUSTER_TOKEN" in refused.err
-    assert (
-        "film" in (await run("task", "ls", environ=elsewhere | {"ARIACLUSTER_TOKEN": locked.secrets["downloads"]})).out
-    )
+    assert "film" in (await run("ls", environ=elsewhere | {"ARIACLUSTER_TOKEN": locked.secrets["downloads"]})).out
 
 
 async def test_no_bearer_token_permits_links_to_this_machine(locked: Locked) -> None:

@@ -59,7 +59,7 @@ async def run_cli(daemon: Docker, node: str, *words: str) -> Any:
 
 async def online(daemon: Docker, node: str) -> list[str]:
     try:
-        return sorted(n["name"] for n in await run_cli(daemon, node, "node", "ls") if n["status"] != "offline")
+        return sorted(n["name"] for n in await run_cli(daemon, node, "node", "status") if n["status"] != "offline")
     except Failed:  # it does not answer yet
         return []
 
@@ -78,7 +78,7 @@ async def downloads(daemon: Docker, by: str, out: str) -> None:
     [task] = [task if "id" in task else task["task"] for task in (added if isinstance(added, list) else [added])]
 
     async def done() -> Any:
-        now = await run_cli(daemon, by, "task", "show", task["id"])
+        now = await run_cli(daemon, by, "show", task["id"])
         assert now["status"] != "failed", now
         return now if now["status"] == "completed" else None
 
@@ -131,7 +131,7 @@ async def test_three_containers_start_and_recover_from_a_lost_node(daemon: Docke
 
     await daemon.compose("up", "-d", "--no-build")
     await whole(daemon, left[0])
-    assert {task["name"] for task in await run_cli(daemon, leader, "task", "ls")} == {"one", "two"}
+    assert {task["name"] for task in await run_cli(daemon, leader, "ls")} == {"one", "two"}
 
     async def healthy() -> bool:
         states = [(await daemon.inspect(containers[name]))["State"] for name in left]
@@ -176,7 +176,7 @@ async def test_installation_guide_works_as_written(daemon: Docker, home: Path) -
 
     await run("echo ARIACLUSTER_NAME=renamed >> .env")
     await follow([line.removeprefix("git pull && ") for line in commands_of(GUIDE, "Updates") if "docker" in line])
-    assert "renamed" in await run("docker compose exec node ariacluster node ls -o json")
+    assert "renamed" in await run("docker compose exec node ariacluster node status -o json")
     assert "os-release" in await run("docker compose exec node ariacluster ls -o json")
 
     await run("docker compose down --volumes")

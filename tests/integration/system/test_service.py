@@ -146,7 +146,7 @@ async def test_service_runs_and_restarts_only_after_recoverable_failures(system:
         return (await system.show(UNIT.name, "NRestarts"))["NRestarts"] == "1" and await is_up(system)
 
     await until(again, "it is started again", timeout=30)
-    tasks = msgspec.json.decode(await system.run(ARIACLUSTER, "-o", "json", "task", "ls"))
+    tasks = msgspec.json.decode(await system.run(ARIACLUSTER, "-o", "json", "ls"))
     assert [task["status"] for task in tasks] == ["completed"]
 
     # A stop is graceful and leaves no process.
@@ -249,7 +249,7 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         assert f'"version":"{version}"' in await run("curl -fsS localhost:8000/status")
         await run(f"sudo rm -r {folder}")  # the backup is restored without the disk
         await follow("Backups", sudo)
-        assert "LICENSE" in await run("ariacluster task ls")
+        assert "LICENSE" in await run("ariacluster ls")
         await run(download)
         await follow("Uninstall", sudo)
         assert not await is_ready()

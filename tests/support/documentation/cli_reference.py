@@ -4,21 +4,37 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from ariacluster.cli.main import ALIASES, SHORTCUTS, build
+from ariacluster.cli.command_groups import FILTER_SECTION
+from ariacluster.cli.main import build
 
 HEAD = """# Command line
 
 <!-- Generated from the help of the commands in ariacluster/cli/commands. Change that, then run scripts/docs. -->
 
-All commands accept these options, before or after the command's name:
+This page has the help of every command, as `ariacluster COMMAND --help` shows it. All commands accept these options,
+before or after the command's name:
 """
 
-AFTER = f"""
-You can leave out the word `task` before {", ".join(f"`{name}`" for name in SHORTCUTS)}.
-A `TASK` is a name from `ariacluster ls`, an id, or the first digits of an id.
-If a name matches several tasks, the command changes nothing and lists their ids.
+NAMES = """
+To complete commands and names with the Tab key, put the line for your shell into its start-up file:
 
-`ariacluster COMMAND --help` shows the same text. Exit codes for scripts:
+```sh
+source <(ariacluster --completion bash)
+source <(ariacluster --completion zsh)
+ariacluster --completion fish > ~/.config/fish/completions/ariacluster.fish
+```
+
+## Names and filters
+
+A `NAME` is a name from `ariacluster ls`, an id, or the first digits of an id. If a name matches several downloads, the
+command changes nothing and lists their ids. A command with `NAME… | FILTER` takes several names, `-` to read them from
+standard input, or the options below. With a filter, a command that changes something asks first; `--yes` skips the question.
+"""
+
+AFTER = """
+## Scripts
+
+The exit codes:
 
 | code | meaning |
 |---|---|
@@ -41,25 +57,27 @@ anybody could pose as it. If `ARIACLUSTER_TOKEN` is set, you have only its right
 
 GLOBAL_OPTIONS = ("--output", "--url", "--debug", "--help")
 
+SELECTION = ("names", "yes")
+"""The parameters that "Names and filters" explains, besides the filter itself."""
+
 
 def reference() -> str:
     """Return the page."""
     root = build()
-    lines = [HEAD, *_state(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS), AFTER]
-    for name, command in root.commands.items():
-        if not command.hidden and name not in SHORTCUTS:
-            lines += list(_group(f"ariacluster {name}", getattr(command, "command", command)))
-    return "\n".join([*lines, ALIASES, ""])
+    commands: dict[str, Any] = dict(root.commands)
+    lines = [HEAD, *_table(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS)]
+    lines += [NAMES, *_table(filter(_is_filter, commands["pause"].command.params)), AFTER]
+    for name, lazy in commands.items():
+        lines += _group(f"ariacluster {name}", lazy.command)
+    return "\n".join(lines)
 
 
 def _group(path: str, command: Any) -> Iterator[str]:
     if commands := getattr(command, "commands", None):
         yield f"## {path}\n"
         yield f"{_prose(command.help)}\n"
-        yield from _examples(command)
         for name, action in commands.items():
-            if not action.hidden:
-                yield from _command(f"{path} {name}", action, "###")
+            yield from _command(f"{path} {name}", action, "###")
     else:
         yield from _command(path, command, "##")
 
@@ -68,13 +86,27 @@ def _command(path: str, command: Any, level: str) -> Iterator[str]:
     yield f"{level} {path}\n"
     yield f"{_prose(command.help)}\n"
     own = [parameter for parameter in command.params if not parameter.hidden and _name(parameter) not in GLOBAL_OPTIONS]
-    arguments = [parameter.metavar or parameter.name.upper() for parameter in own if _is_argument(parameter)]
-    if getattr(command, "add_help_option", True):
-        yield "```\n" + " ".join([path, *arguments, *(["[OPTIONS]"] if len(own) > len(arguments) else [])]) + "\n```\n"
+    usage = [_usage(parameter) for parameter in own if _is_argument(parameter)]
+    if any(parameter.name == "names" for parameter in own):
+        usage = ["NAME… | FILTER"]
+        own = [parameter for parameter in own if parameter.name not in SELECTION]
+    elif any(map(_is_filter, own)):
+        usage.append("[FILTER]")
+    own = [parameter for parameter in own if not _is_filter(parameter)]
+    if usage:
+        yield f"`{' '.join([path, *usage])}`\n"
     if own:
-        yield from _state(own)
+        yield from _table(own)
         yield ""
     yield from _examples(command)
+
+
+def _usage(argument: Any) -> str:
+    return str(argument.metavar if argument.required else f"[{argument.metavar}]")
+
+
+def _is_filter(parameter: Any) -> bool:
+    return getattr(parameter, "rich_help_panel", None) == FILTER_SECTION
 
 
 def _examples(command: Any) -> Iterator[str]:
@@ -83,7 +115,7 @@ def _examples(command: Any) -> Iterator[str]:
         yield "```sh\n" + "\n".join(examples) + "\n```\n"
 
 
-def _state(parameters: Any) -> Iterator[str]:
+def _table(parameters: Any) -> Iterator[str]:
     yield "| option | meaning |"
     yield "|---|---|"
     for parameter in parameters:

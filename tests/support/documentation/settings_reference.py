@@ -13,7 +13,7 @@ CLUSTER_HEAD = """\
 
 <!-- Generated from ariacluster/domain/settings.py. Change that, then run scripts/docs. -->
 
-These apply to all nodes at once. Change them in the web app, or with `ariacluster settings set KEY=VALUE`. An empty value
+These apply to all nodes at once. Change them in the web app, or with `ariacluster settings KEY=VALUE`. An empty value
 restores the default. Folders and ports are [node settings](node-settings.md).
 
 | setting | meaning | default |

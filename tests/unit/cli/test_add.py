@@ -57,7 +57,7 @@ async def test_long_list_suggests_a_group(run: Run, tmp_path: Path, count: int, 
     listed = tmp_path / "list.txt"
     listed.write_text("\n".join(f"http://o/{number}" for number in range(count)))
     ran = await run("add", "-i", str(listed))
-    assert (ran.code, ran.err.count("--group NAME")) == (0, hints)
+    assert (ran.code, ran.err.count("--as-folder NAME")) == (0, hints)
 
 
 async def test_many_errors_are_counted(run: Run, tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ async def test_error_names_the_command_line_option(api: ServedApi, run: Run) -> 
     api.faults = [InvalidInput("Not that.", field="dir")]
     assert msgspec.json.decode((await run("add", "http://o/x", "-o", "json")).err, type=Problem).field == "dir"
     api.faults = [InvalidInput("Not that.", field="node")]
-    assert "--to: Not that." in (await run("task", "move", "1" * 16, "--to", "x")).err
+    assert "--to: Not that." in (await run("move", "1" * 16, "--to", "x")).err
 
 
 async def test_empty_input_file_adds_nothing(run: Run, tmp_path: Path) -> None:
@@ -185,9 +185,10 @@ async def test_compressed_session_is_imported(site: ServedSite, run: Run, tmp_pa
 
 async def test_unknown_node_is_rejected(site: ServedSite, run: Run) -> None:
     [task] = await site.put("pending")
-    for command in (["add", "http://o/x"], ["add", "http://o/x", "--group", "g"], ["task", "edit", task]):
-        ran = await run(*command, "--node", "nass")
-        assert ran.code == 1 and "--node: There is no node nass" in ran.err
+    for command in (["add", "http://o/x"], ["add", "http://o/x", "--as-folder", "g"], ["edit", task]):
+        option = "--set-node" if "edit" in command else "--node"
+        ran = await run(*command, option, "nass")
+        assert ran.code == 1 and f"{option}: There is no node nass" in ran.err
 
 
 async def test_delivery_of_files_that_are_there_succeeds(site: ServedSite, run: Run) -> None:

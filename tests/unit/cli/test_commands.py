@@ -12,7 +12,6 @@ import msgspec
 import pytest
 
 from ariacluster.cli.cluster_view import StatusDocument
-from ariacluster.cli.main import SHORTCUTS, build
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
 from ariacluster.domain.member import NodeLimits
@@ -95,7 +94,7 @@ async def test_status_json_contains_the_nodes(site: ServedSite, run: Run) -> Non
 
 async def test_nodes_with_the_same_name_are_listed_with_their_ids(site: ServedSite, run: Run) -> None:
     await site.update("alpha", id="f" * 16)
-    assert f"alpha {'f' * 16}" in (await run("node", "ls")).out
+    assert f"alpha {'f' * 16}" in (await run("node", "status")).out
 
 
 async def test_node_commands_show_nodes(site: ServedSite, run: Run) -> None:
@@ -107,16 +106,16 @@ async def test_node_commands_show_nodes(site: ServedSite, run: Run) -> None:
             node=pi, disk_free=812 * 10**9, disk_total=2 * 10**12, uptime=93_784, problem="The folder is gone."
         )
     )
-    listed = await run("node", "ls")
+    listed = await run("node", "status")
     assert "[fd00::12]:8000" in listed.out and "pi  The folder is gone." in listed.out
     assert (await run("workers")).out == listed.out
     as_json = await run("workers", "-o", "json")
     assert msgspec.json.decode(as_json.out, type=list[NodeResource]) == leader.cluster_status.nodes()
-    story = await run("node", "show", "pi")
+    story = await run("node", "status", "pi")
     for words in ("The folder is gone.", "disk=small", "1 d 2 h", "812 GB free of 2.00 TB"):
         assert words in story.out
-    assert msgspec.json.decode((await run("node", "show", pi, "-o", "json")).out, type=NodeResource).name == "pi"
-    assert (await run("node", "show", "nobody")).code == 1
+    assert msgspec.json.decode((await run("node", "status", pi, "-o", "json")).out, type=NodeResource).name == "pi"
+    assert (await run("node", "status", "nobody")).code == 1
 
 
 async def test_rm_removes_a_node(site: ServedSite, run: Run) -> None:
@@ -143,21 +142,21 @@ async def test_drain_and_undrain_show_the_state_of_the_node(site: ServedSite, ru
     assert (ran.code, ran.err) == (0, "")
     assert "◐ draining" in ran.out and "pi  2 tasks left; running downloads may finish until" in ran.out
     assert site.leader().replica.state.members[pi].drain_until == site.clock.now() + 600_000
-    for arguments in (["status"], ["node", "ls"], ["node", "show", "pi"]):
+    for arguments in (["status"], ["node", "status"], ["node", "status", "pi"]):
         assert "2 tasks left" in (await run(*arguments)).out
     await site.complete(one)
     await site.stop("pi")
-    assert "1 task left; it is offline" in (await run("node", "ls")).out
+    assert "1 task left; it is offline" in (await run("node", "status")).out
     await site.complete(two)
-    assert "empty, and offline" in (await run("node", "ls")).out
+    assert "empty, and offline" in (await run("node", "status")).out
     site.report_from("pi")
-    listed = (await run("node", "ls")).out
+    listed = (await run("node", "status")).out
     assert "pi has the only copy of 2 downloads" in listed and "you can switch it off" not in listed
-    assert "accepts tasks again" in (await run("node", "undrain", "pi")).out
+    assert "accepts tasks again" in (await run("node", "drain", "--undo", "pi")).out
     assert "empty" not in (await run("status")).out
     drained = await run("node", "drain", "pi", "-o", "json")
     assert msgspec.json.decode(drained.out, type=NodeResource).status == "draining"
-    undrained = await run("node", "undrain", "pi", "-o", "json")
+    undrained = await run("node", "drain", "--undo", "pi", "-o", "json")
     assert msgspec.json.decode(undrained.out, type=NodeResource).status == "online"
     assert (await run("node", "drain", "nobody")).code == 1
     assert (await run("node", "drain", "pi", "--finish-within", "soon")).code == 2
@@ -179,7 +178,7 @@ async def test_drain_wait_shows_remaining_tasks(site: ServedSite, api: ServedApi
             await api.polled()
             await site.commit(*(Remove(ids.pop()) for _ in range(count)))
         ran = await waiting
-        await run("node", "undrain", "alpha")
+        await run("node", "drain", "--undo", "alpha")
         return ran
 
     ran = await drain("table", 2, 1)
@@ -216,13 +215,13 @@ async def test_drain_stops_waiting_when_the_node_is_removed(site: ServedSite, ap
 
 
 async def test_node_set_changes_slots_and_limits(site: ServedSite, api: ServedApi, run: Run) -> None:
-    assert "LIMITS" not in (await run("node", "ls")).out, "most nodes have none"
+    assert "LIMITS" not in (await run("node", "status")).out, "most nodes have none"
     await site.commit(SetNodeLimits(api.node.me.id, NodeLimits(upload_limit=9000)))
     ran = await run("node", "set", "alpha", "--slots", "8", "--download-limit", "5M", "--upload-limit", "0")
     assert (ran.code, ran.err) == (0, "")
     assert api.node.node_actions.find("alpha").limits == NodeLimits(slots=8, download_limit=5_000_000, upload_limit=0)
     assert "▰" not in ran.out and "0/8" in ran.out and "limits       ↓ 5.00 MB/s" in ran.out
-    listed = (await run("node", "ls")).out
+    listed = (await run("node", "status")).out
     assert "LIMITS" in listed and "↓ 5.00 MB/s" in listed
     ran = await run("node", "set", "alpha", "--slots", "own", "--upload-limit", "500k", "-o", "json")
     known = msgspec.json.decode(ran.out, type=NodeResource)
@@ -246,7 +245,7 @@ async def test_problem_of_a_node_is_shown_once(site: ServedSite, run: Run) -> No
 async def test_settings_are_shown(site: ServedSite, run: Run) -> None:
     settings = ClusterSettings(origin_limits={"a.example": 4, "b.example": 0}, min_free=1_000_000_000)
     await site.commit(UpdateSettings(settings))
-    ran = await run("settings", "get")
+    ran = await run("settings")
     assert (ran.code, ran.err) == (0, "")
     shown = dict(line.split()[:2] for line in ran.out.splitlines()[1:])
     assert shown.keys() == {*SETTINGS, "origin_limits.a.example", "origin_limits.b.example"} - {"origin_limits"}
@@ -259,25 +258,25 @@ async def test_settings_are_shown(site: ServedSite, run: Run) -> None:
     }
     assert expected.items() <= shown.items()
     assert shown["origin_limits.a.example"] == "4"
-    assert (await run("settings", "get", "strategy")).out == "least_loaded\n"
-    assert (await run("settings", "get", "min_free")).out == "1000000000\n"
-    assert (await run("settings", "get", "origin_limits")).out == "a.example=4\nb.example=0\n"
-    assert [(await run("settings", "get", key)).out for key in ("max_retry_delay", "slots")] == ["300\n", "2\n"]
-    known = await run("settings", "get", "-o", "json")
+    assert (await run("settings", "strategy")).out == "least_loaded\n"
+    assert (await run("settings", "min_free")).out == "1000000000\n"
+    assert (await run("settings", "origin_limits")).out == "a.example=4\nb.example=0\n"
+    assert [(await run("settings", key)).out for key in ("max_retry_delay", "slots")] == ["300\n", "2\n"]
+    known = await run("settings", "-o", "json")
     assert msgspec.json.decode(known.out, type=ClusterSettings) == settings
-    assert json.loads((await run("settings", "get", "min_free", "-o", "json")).out) == {"min_free": 1_000_000_000}
-    changed = await run("settings", "set", "slots=8")
+    assert json.loads((await run("settings", "min_free", "-o", "json")).out) == {"min_free": 1_000_000_000}
+    changed = await run("settings", "slots=8")
     assert [line.split()[:2] for line in changed.out.splitlines()[1:]] == [["slots", "8"]]
-    assert (await run("settings", "get", "colour")).code == 2
-    helped = (await run("settings", "set", "--help")).out
-    assert all(name in helped for name in (*Strategy, *SETTINGS))
+    assert (await run("settings", "colour")).code == 2
+    listed = (await run("settings")).out
+    assert all(name in listed for name in (*Strategy, *SETTINGS))
 
 
 async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     async def change(*arguments: str, **changes: Any) -> Ran:
-        """Run `settings set`, and check that it makes these changes and no others."""
+        """Run `settings`, and check that it makes these changes and no others."""
         expected = msgspec.structs.replace(site.leader().replica.state.settings, **changes)
-        ran = await run("settings", "set", *arguments)
+        ran = await run("settings", *arguments)
         assert (ran.code, ran.err, site.leader().replica.state.settings) == (0, "", expected)
         return ran
 
@@ -295,13 +294,12 @@ async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     assert ran.out.count("not set for the cluster") == 2
     for text, shown_as in (("off", "off"), ("on", "on"), ("False", "off"), ("true", "on"), ("off", "off"), ("", "on")):
         await change(f"relay={text}", relay=shown_as == "on")
-        assert (await run("settings", "get", "relay")).out == f"{shown_as}\n"
+        assert (await run("settings", "relay")).out == f"{shown_as}\n"
 
 
 @pytest.mark.parametrize(
     "pair",
     [
-        "strategy",
         "colour=red",
         "min_free=much",
         "origin_connections=-1",
@@ -313,12 +311,12 @@ async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     ],
 )
 async def test_invalid_setting_is_wrong_usage(api: ServedApi, run: Run, pair: str) -> None:
-    ran = await run("settings", "set", pair)
+    ran = await run("settings", pair)
     assert (ran.code, ran.out, api.requests) == (2, "", [])
 
 
 async def test_setting_of_a_node_says_where_to_set_it(run: Run) -> None:
-    ran = await run("settings", "set", "dir=/srv")
+    ran = await run("settings", "dir=/srv")
     assert ran.code == 2 and "ariacluster service install" in ran.err
 
 
@@ -368,41 +366,29 @@ async def discover(api: ServedApi, *clusters: OtherClusterResource) -> None:
 
 
 @pytest.mark.usefixtures("others")
-async def test_cluster_status_shows_members_and_other_clusters(site: ServedSite, api: ServedApi, run: Run) -> None:
+async def test_status_shows_the_id_and_other_clusters(site: ServedSite, api: ServedApi, run: Run) -> None:
     await site.add("beta")
     await discover(api, ATTIC, BARN)
-    ran = await run("cluster", "status")
+    ran = await run("status")
     assert (ran.code, ran.err) == (0, "")
-    shown = [line.split(maxsplit=1) for line in ran.out.splitlines()]
-    for fact in (["id", OWN], ["members", "2"], ["leader", "★ alpha"], ["majority", "yes"]):
-        assert fact in shown
-    assert "3f5512ba: 3 members (attic, loft, shed)" in ran.out and "3f99: 1 member (barn)" in ran.out
-    assert "missing" not in ran.out
+    for fact in (f"id {OWN}", "2 nodes", "★ alpha", "attic, loft", "barn"):
+        assert fact in ran.out
 
 
-async def test_cluster_status_shows_missing_nodes(site: ServedSite, run: Run) -> None:
+async def test_status_shows_missing_nodes(site: ServedSite, run: Run) -> None:
     await lose_majority(site)
-    shown = [line.split(maxsplit=1) for line in (await run("cluster", "status")).out.splitlines()]
-    for fact in (["leader", "none right now"], ["majority", "lost"], ["missing", "beta, gamma"]):
-        assert fact in shown
-    assert not any("also found" in " ".join(line) for line in shown)
+    shown = (await run("status")).out
+    assert "alpha works on its own" in shown and "beta and gamma" in shown
 
 
 @pytest.mark.usefixtures("others")
-async def test_cluster_status_json_is_the_api_resource(site: ServedSite, api: ServedApi, run: Run) -> None:
+async def test_status_json_has_the_cluster(site: ServedSite, api: ServedApi, run: Run) -> None:
     await lose_majority(site)
     site.consensus.heal(site.nodes["beta"].me.id)
     await discover(api, ATTIC)
-    known = msgspec.json.decode((await run("cluster", "status", "-o", "json")).out, type=ClusterResource)
+    known = msgspec.json.decode((await run("status", "-o", "json")).out, type=StatusDocument).cluster
     assert known == api.node.cluster_status.cluster() and known.leader
     assert (known.id, known.others, [node.name for node in known.missing]) == (OWN, [ATTIC], ["gamma"])
-
-
-async def test_transfer_makes_another_node_the_leader(site: ServedSite, run: Run) -> None:
-    await site.add("beta")
-    gamma = await site.add("gamma")
-    assert "★ gamma" in (await run("cluster", "transfer", "--to", "gamma")).out and site.leader() is gamma
-    assert (await run("cluster", "transfer", "--to", "nobody")).code == 1
 
 
 @pytest.mark.usefixtures("others")
@@ -478,7 +464,7 @@ async def test_ls_shows_progress_and_reasons(site: ServedSite, run: Run) -> None
     await site.complete(ids[0], 787_000_000)
     await site.download(ids[1], 500_000_000, 1_000_000_000, speed=31_200_000)
     await site.fail(ids[2], "The server says 404.")
-    ran = await run("task", "ls")
+    ran = await run("ls")
     assert ran.out == (await run("tasks")).out
     title, *rows = ran.out.splitlines()
     assert title.split() == ["ID", "STATUS", "NAME", "DONE", "SIZE", "SPEED", "NODE", "CHANGED", "REASON"]
@@ -490,19 +476,19 @@ async def test_ls_shows_progress_and_reasons(site: ServedSite, run: Run) -> None
 
 
 async def test_empty_task_list_shows_how_to_add_one(run: Run) -> None:
-    ran = await run("task", "ls")
+    ran = await run("ls")
     assert (ran.code, ran.out) == (0, "") and "ariacluster add" in ran.err
-    assert (await run("task", "ls", "-o", "json")) == Ran(0, "[]\n", "")
+    assert (await run("ls", "-o", "json")) == Ran(0, "[]\n", "")
 
 
 async def test_ls_shows_at_most_limit_tasks(site: ServedSite, run: Run) -> None:
     await site.put(*["pending"] * 1205)
-    ran = await run("task", "ls")
+    ran = await run("ls")
     assert len(ran.out.splitlines()) == 101 and "100 of 1,205 tasks" in ran.err
-    assert len((await run("task", "ls", "-n", "3")).out.splitlines()) == 4
-    assert len(json.loads((await run("task", "ls", "--all", "-o", "json")).out)) == 1205
-    assert len(json.loads((await run("task", "ls", "--limit", "1100", "-o", "json")).out)) == 1100
-    lines = (await run("task", "ls", "--all", "-o", "ndjson")).out.splitlines()
+    assert len((await run("ls", "-n", "3")).out.splitlines()) == 4
+    assert len(json.loads((await run("ls", "--all", "-o", "json")).out)) == 1205
+    assert len(json.loads((await run("ls", "--limit", "1100", "-o", "json")).out)) == 1100
+    lines = (await run("ls", "--all", "-o", "ndjson")).out.splitlines()
     assert [msgspec.json.decode(line, type=TaskResource) for line in lines] == site.tasks()
 
 
@@ -510,13 +496,13 @@ async def test_ls_filters_by_state(site: ServedSite, run: Run) -> None:
     await site.put("pending", "completed", "failed", "paused")
 
     async def listed(*arguments: str) -> list[str]:
-        found = json.loads((await run("task", "ls", "-o", "json", *arguments)).out)
+        found = json.loads((await run("ls", "-o", "json", *arguments)).out)
         return [task["status"] for task in found]
 
     assert await listed("--status", "failed,completed") == ["completed", "failed"]
     assert await listed("--status", "unfinished") == ["pending", "paused"]
     assert await listed("--status", "paused", "--status", "failed") == ["failed", "paused"]
-    wrong = await run("task", "ls", "--status", "broken")
+    wrong = await run("ls", "--status", "broken")
     assert wrong.code == 2 and "unfinished" in wrong.err
 
 
@@ -531,7 +517,7 @@ async def test_show_prints_all_details_of_a_task(site: ServedSite, run: Run) -> 
         Fail(one, 1, FailureKind.NODE, 9, "The disk was full.", 0.0),
         Assign(one, 2, site.leader().me.id, "the fewest downloads"),
     )
-    ran = await run("task", "show", "00000001")
+    ran = await run("show", "00000001")
     for words in (
         "chosen for     the fewest downloads",
         "attempt 1 on beta  The disk was full. (error code 9)  just now",
@@ -544,14 +530,14 @@ async def test_show_prints_all_details_of_a_task(site: ServedSite, run: Run) -> 
         assert words in ran.out
     [two] = await site.put("pending")
     await site.publish(two, {"isos/x.iso": b"x"}, node="beta")
-    assert "isos/x.iso" in (await run("task", "show", "00000002")).out
+    assert "isos/x.iso" in (await run("show", "00000002")).out
     await site.stop("beta")
-    shown = await run("task", "show", "00000002")
+    shown = await run("show", "00000002")
     assert "beta:/srv/isos/x.iso (offline)" in shown.out
     assert "files          The files are on beta, which" in shown.out
-    shown = await run("-o", "json", "task", "show", "00000002")
+    shown = await run("-o", "json", "show", "00000002")
     assert msgspec.json.decode(shown.out, type=TaskResource) == site.tasks()[1]
-    assert (await run("task", "show", "ffff")).code == 1
+    assert (await run("show", "ffff")).code == 1
 
 
 async def test_completed_task_shows_where_its_files_are(site: ServedSite, run: Run) -> None:
@@ -562,28 +548,28 @@ async def test_completed_task_shows_where_its_files_are(site: ServedSite, run: R
     await site.publish(two, {"isos/c.iso": b"c", "isos/d.iso": b"d"})
     await site.complete(three, 5, "isos/a b.iso", node="gone")
     await site.commit(Unregister(gone.me.id))
-    story = (await run("task", "show", "00000001")).out
+    story = (await run("show", "00000001")).out
     assert "saved at       alpha:/srv/downloads/isos/a b.iso\n" in story and "Files" not in story
-    assert "Files" in (await run("task", "show", "00000002")).out
-    unknown = (await run("task", "show", "00000003")).out
+    assert "Files" in (await run("show", "00000002")).out
+    unknown = (await run("show", "00000003")).out
     assert "saved at" not in unknown and "isos/a b.iso" in unknown, "its node was removed"
-    watched = (await run("task", "watch", "00000001")).out
+    watched = (await run("watch", "00000001")).out
     assert watched.endswith("  alpha:/srv/downloads/isos/a b.iso\n")
 
 
 async def test_actions_continue_after_an_error(site: ServedSite, run: Run) -> None:
     *_, three = await site.put("pending", "pending", "completed")
-    ran = await run("task", "pause", "00000001", "00000003", "00000002")
+    ran = await run("pause", "00000001", "00000003", "00000002")
     assert ran.code == 1
     assert [line.split()[1] for line in ran.out.splitlines()] == ["paused", "paused"]
     assert (
         ran.err == f"error: 00000003: Download {three} is completed; pause requires pending, queued or downloading.\n"
     )
-    assert (await run("task", "resume", "00000001")).code == 0
-    assert (await run("task", "cancel", "00000001")).code == 0
-    retried = await run("task", "retry", "00000001", "-o", "json")
+    assert (await run("resume", "00000001")).code == 0
+    assert (await run("cancel", "00000001")).code == 0
+    retried = await run("retry", "00000001", "-o", "json")
     assert [task.status for task in msgspec.json.decode(retried.out, type=list[TaskResource])] == ["pending"]
-    removed = await run("task", "rm", "00000001")
+    removed = await run("rm", "00000001")
     assert removed.code == 0 and "removed" in removed.out
     assert len(site.tasks()) == 2
 
@@ -592,13 +578,13 @@ async def test_move_assigns_tasks_to_the_node(site: ServedSite, run: Run) -> Non
     await site.add("nas")
     await site.add("pi")
     await site.put("downloading", "paused")
-    ran = await run("task", "move", "00000001", "00000002", "--to", "nas")
+    ran = await run("move", "00000001", "00000002", "--to", "nas")
     assert ran.code == 1
     assert "◎ queued" in ran.out and "on nas" in ran.out
     assert ran.err == "error: 00000002: The download is paused. Resume it before you move it.\n"
-    ran = await run("task", "move", "00000001", "--to", "pi", "-o", "json")
+    ran = await run("move", "00000001", "--to", "pi", "-o", "json")
     assert [task.node_name for task in msgspec.json.decode(ran.out, type=list[TaskResource])] == ["pi"]
-    assert (await run("task", "move", "00000001")).code == 2
+    assert (await run("move", "00000001")).code == 2
 
 
 async def test_relink_replaces_a_rejected_link(site: ServedSite, run: Run) -> None:
@@ -606,17 +592,17 @@ async def test_relink_replaces_a_rejected_link(site: ServedSite, run: Run) -> No
     one, _ = await site.put("downloading", "failed")
     await site.commit(Move(one, 2, site.nodes["beta"].me.id, "", transfer=True))
     await site.commit(Fail(one, 2, FailureKind.LINK, 3, "The server refuses this link.", 0.0))
-    listed = (await run("task", "ls")).out
+    listed = (await run("ls")).out
     assert listed.count("needs a new link") == 1 and "needs a new link: The server refuses this link." in listed
-    story = (await run("task", "show", "00000001")).out
-    assert f"what to do     add a new link: ariacluster task relink {one} URL" in story
+    story = (await run("show", "00000001")).out
+    assert f"what to do     add a new link: ariacluster relink {one} URL" in story
     assert "partial file   alpha" in story
-    ran = await run("task", "relink", "00000001", "http://new/1", "http://new/2", "--header", "Accept: a/b")
+    ran = await run("relink", "00000001", "http://new/1", "http://new/2", "--header", "Accept: a/b")
     assert (ran.code, ran.err) == (0, "")
     assert site.leader().task(one).spec == TaskSpec(urls=("http://new/1", "http://new/2"), headers=("Accept: a/b",))
-    assert (await run("task", "relink", "00000001", "http://new/3")).code == 0
+    assert (await run("relink", "00000001", "http://new/3")).code == 0
     assert site.leader().task(one).spec == TaskSpec(urls=("http://new/3",), headers=("Accept: a/b",))
-    assert (await run("task", "relink", "00000001")).code == 2
+    assert (await run("relink", "00000001")).code == 2
 
 
 # -- add
@@ -627,7 +613,7 @@ async def test_not_before_delays_a_download(site: ServedSite, run: Run) -> None:
     [made] = site.tasks()
     assert made.not_before is not None
     assert abs((made.not_before - datetime.now(UTC)).total_seconds() - 7200) < 60
-    story = (await run("task", "show", made.id)).out
+    story = (await run("show", made.id)).out
     assert "start after" in story and "(in " in story
     assert (await run("add", "http://a/x", "--not-before", "soon")).code == 2
 
@@ -689,7 +675,7 @@ async def test_input_file_adds_a_task_per_line(site: ServedSite, run: Run, tmp_p
         (["add", "-i", "/nowhere/at/all"], "Can't read"),
         (["status", "--frob"], "--frob"),
         (["statu"], "status"),
-        (["task", "pause"], "TASK"),
+        (["pause"], "NAME"),
         (["--url", "ftp://x", "status"], "--url"),
         (["status", "-o", "yaml"], "yaml"),
     ],
@@ -726,7 +712,7 @@ async def test_missing_leader_has_its_own_exit_code(api: ServedApi, run: Run, mo
     monkeypatch.setitem(NodeClient.__init__.__kwdefaults__ or {}, "deadline", 0.2)
     api.faults = [NoLeader("The cluster has no leader.")] * 1000
     assert (await run("add", "http://a")).code == 4
-    assert (await run("task", "ls")).code == 4
+    assert (await run("ls")).code == 4
     api.faults = [Overloaded("Too much to do.")] * 1000
     assert (await run("add", "http://a")).code == 1
 
@@ -748,42 +734,15 @@ async def test_unexpected_error_shows_traceback_only_with_debug(run: Run, monkey
 
 async def test_global_options_work_in_any_position(site: ServedSite, api: ServedApi, run: Run) -> None:
     await site.put("pending")
-    wanted = (await run("task", "ls", "-o", "json")).out
+    wanted = (await run("ls", "-o", "json")).out
     assert json.loads(wanted)
     for arguments in (
-        ["-o", "json", "task", "ls"],
+        ["-o", "json", "ls"],
         ["task", "-o", "json", "ls"],
         ["-o", "table", "tasks", "-o", "json"],
     ):
         assert (await run(*arguments)).out == wanted
-    assert (await run("--url", "127.0.0.1:1", "task", "ls", "--url", api.url, "-o", "json")).out == wanted
-
-
-def every_command() -> list[list[str]]:
-    """The words of each, the hidden ones too; without those that only hand over to another program."""
-    root: Any = build()
-    found = []
-    for name, command in ((name, getattr(command, "command", command)) for name, command in root.commands.items()):
-        actions = getattr(command, "commands", None)
-        if actions is not None:
-            found += [[name, action] for action in actions]
-        elif command.add_help_option and name not in SHORTCUTS:
-            found.append([name])
-    return found
-
-
-async def test_help_of_every_command_has_an_example(run: Run) -> None:
-    bare = await run()
-    assert bare.code == 0 and "Usage: ariacluster" in bare.out
-    assert (await run("help", "task", "ls")).out == (await run("task", "ls", "-h")).out
-    for family in ("task", "node", "settings", "cluster"):
-        assert "Usage: ariacluster" in (await run(family)).out
-    commands = every_command()
-    assert ["task", "edit"] in commands and ["create"] in commands and len(commands) > 30
-    for words in commands:
-        shown = await run(*words, "--help")
-        assert shown.code == 0
-        assert " ".join(["ariacluster", *words]) in shown.out.partition("Example")[2], words
+    assert (await run("--url", "127.0.0.1:1", "ls", "--url", api.url, "-o", "json")).out == wanted
 
 
 async def test_version_is_shown(run: Run) -> None:
@@ -793,7 +752,7 @@ async def test_version_is_shown(run: Run) -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    [["task", "ls"], ["task", "show", "00000001"], ["status"], ["node", "ls"], ["task", "pause", "00000001"]],
+    [["ls"], ["show", "00000001"], ["status"], ["node", "status"], ["pause", "00000001"]],
 )
 @pytest.mark.parametrize("kind", ["table", "json", "ndjson"])
 async def test_untrusted_names_cannot_control_the_terminal(

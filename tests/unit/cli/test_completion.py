@@ -42,51 +42,50 @@ async def asked(line: str, api: ServedApi) -> list[str]:
 
 
 def test_completion_offers_commands() -> None:
-    assert {"up", "status", "add", "task", "node", "events", "completion"} <= set(offered(""))
+    assert {"up", "status", "add", "verify", "node", "events"} <= set(offered(""))
     assert "tasks" not in offered(""), "an alias is there for those who know it"
-    assert offered("ta") == ["task"] and offered("task mo") == ["move"]
-    assert offered("task ls x") == offered("nothing here") == offered("status ") == []
+    assert offered("ta") == [] and offered("mo") == offered("task mo") == ["move"]
+    assert offered("ls x") == offered("nothing here") == offered("status ") == []
 
 
 def test_completion_offers_options_and_values() -> None:
-    assert "--status" in offered("task ls --") and "--help" in offered("status -")
-    assert offered("task ls --status pa") == ["paused"]
-    assert offered("task ls --status=failed,pa") == ["failed,paused"]
+    assert "--status" in offered("ls --") and "--help" in offered("status -")
+    assert offered("ls --status pa") == ["paused"]
+    assert offered("ls --status=failed,pa") == ["failed,paused"]
     assert offered("-o j") == offered("status -o j") == ["json"]
     assert offered("add --priority u") == ["urgent"]
-    assert "speed" in offered("task ls --sort ") and "node_lost" in offered("events --kind n")
+    assert "speed" in offered("ls --sort ") and "node_lost" in offered("events --kind n")
     assert offered("add http://x ") == offered("add --input-file ") == [], "so the shell offers files"
-    assert offered("task rm -- --") == []
+    assert offered("rm -- --") == []
 
 
 def test_completion_offers_settings() -> None:
-    assert offered("settings get str") == ["strategy"]
-    assert offered("settings set strategy=r") == ["strategy=round_robin", "strategy=random"]
-    assert offered("settings set strat") == ["strategy=", "strategy=default"], "so the shell adds no space"
-    keys = {word.rstrip("=.") for word in offered("settings set min_free=1G ")}
+    assert offered("settings strategy=r") == ["strategy=round_robin", "strategy=random"]
+    assert offered("settings strat") == ["strategy=", "strategy=default"], "so the shell adds no space"
+    keys = {word.rstrip("=.") for word in offered("settings min_free=1G ")}
     assert keys == set(SETTINGS)
 
 
 async def test_completion_offers_names_from_the_node(api: ServedApi) -> None:
     assert await asked("node drain ", api) == ["alpha", "pi"], "a name that needs quotes is not offered"
-    assert await asked("task ls --node p", api) == await asked("cluster transfer --to p", api) == ["pi"]
+    assert await asked("ls --node p", api) == ["pi"]
     assert await asyncio.to_thread(offered, f"node drain --url {api.url} p") == ["pi"], "the last --url counts"
     assert await asked("add --tag pl", api) == ["place=attic"]
-    assert await asked("task move 1 --to al", api) == ["alpha"]
+    assert await asked("move 1 --to al", api) == ["alpha"]
 
 
 async def test_completion_offers_tasks_that_allow_the_action(api: ServedApi) -> None:
-    assert await asked("task pause ", api) == [task_id(1)]
+    assert await asked("pause ", api) == [task_id(1)]
     assert await asked("pause fi", api) == ["file-1.bin"]
-    assert await asked("task retry 0", api) == [task_id(2)]
-    assert await asked("task verify ", api) == await asked("task copy ", api) == [task_id(3)]
-    assert set(await asked("task move ", api)) == {task_id(1), task_id(3)}
-    assert len(await asked("task show ", api)) == len(await asked("task rm ", api)) == 3
-    assert await asked("task show 00000003", api) == [task_id(3)]
+    assert await asked("retry 0", api) == [task_id(2)]
+    assert await asked("verify ", api) == await asked("copy ", api) == [task_id(3)]
+    assert set(await asked("move ", api)) == {task_id(1), task_id(3)}
+    assert len(await asked("show ", api)) == len(await asked("rm ", api)) == 3
+    assert await asked("show 00000003", api) == [task_id(3)]
 
 
 async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert offered("node drain ") == offered("task show ") == []
+    assert offered("node drain ") == offered("show ") == []
     api.faults = [b"<html>", Overloaded("Too much."), None]
     for _ in range(3):
         assert await asked("node drain ", api) == []
@@ -104,7 +103,7 @@ async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytes
 
 
 async def test_unknown_shell_is_refused() -> None:
-    assert (await ariacluster("completion", "tcsh")).code == 2
+    assert (await ariacluster("--completion", "tcsh")).code == 2
 
 
 def shell(name: str, script: str, url: str, folder: Path) -> str:
@@ -115,7 +114,7 @@ def shell(name: str, script: str, url: str, folder: Path) -> str:
         name,
         *(["--norc"] if name == "bash" else []),
         "-c",
-        f"ariacluster completion {name} > script; . ./script; {script}",
+        f"ariacluster --completion {name} > script; . ./script; {script}",
     ]
     ran = subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=30, check=True)
     return ran.stdout
@@ -124,11 +123,11 @@ def shell(name: str, script: str, url: str, folder: Path) -> str:
 async def test_bash(api: ServedApi, tmp_path: Path) -> None:
     script = (
         'tab() { COMP_WORDS=(ariacluster "$@") COMP_CWORD=$#; _ariacluster_completion ariacluster; echo ${COMPREPLY[@]}; }; '
-        "tab --version ta; tab node drain ''; tab settings set strategy = ra; tab add --tag a = --node p; "
-        f"tab task ls --status = fai; ARIACLUSTER_URL={NOBODY} tab --url = http : //127.0.0.1 : {api.port} node drain p"
+        "tab --version wa; tab node drain ''; tab settings strategy = ra; tab add --tag a = --node p; "
+        f"tab ls --status = fai; ARIACLUSTER_URL={NOBODY} tab --url = http : //127.0.0.1 : {api.port} node drain p"
     )
     lines = (await asyncio.to_thread(shell, "bash", script, api.url, tmp_path)).splitlines()
-    assert lines == ["task", "alpha pi", "random", "pi", "failed", "pi"]
+    assert lines == ["watch", "alpha pi", "random", "pi", "failed", "pi"]
 
 
 async def test_fish(api: ServedApi, tmp_path: Path) -> None:
@@ -142,7 +141,7 @@ async def test_zsh_runs_nothing_from_a_task_name(site: ServedSite, api: ServedAp
     script = (
         "_arguments() { print -r -- $1; }; _files() { print files; }; "
         'tab() { words=(ariacluster "$@"); CURRENT=$#words; _ariacluster_completion; }; '
-        "tab node drain ''; tab add ''; tab task show 00000004"
+        "tab node drain ''; tab add ''; tab show 00000004"
     )
     nodes, files, tasks = (await asyncio.to_thread(shell, "zsh", script, api.url, tmp_path)).splitlines()
     assert (nodes, files) == ('*: :(("alpha":"leader, online" "pi":"online"))', "files")

@@ -1,4 +1,4 @@
-"""How the command line shows copies and transfers, and when `task verify` is done."""
+"""How the command line shows copies and transfers, and when `verify` is done."""
 
 from typing import Any
 

@@ -97,14 +97,14 @@ async def test_command_uses_a_node_found_by_mdns(
         DiscoveredNode("alpha", "home", "c1", "http://127.0.0.1:2"),
         DiscoveredNode("beta", "home", "c1", api.url),
     ]
-    assert await run("cluster", "status") == 0
+    assert await run("status") == 0
     out, err = capsys.readouterr()
     assert "alpha" in out and err == f"No node on this machine. Using beta at {api.url}.\n"
-    assert await run("cluster", "status", "-o", "json") == 0
+    assert await run("status", "-o", "json") == 0
     assert capsys.readouterr().err == "", "a script hears of it only what it asked for"
     received.append(LAB)
-    assert await run("cluster", "status") == 2
+    assert await run("status") == 2
     assert "several clusters" in capsys.readouterr().err
     received.clear()
-    assert await run("cluster", "status") == 3
+    assert await run("status") == 3
     assert "ariacluster up" in capsys.readouterr().err

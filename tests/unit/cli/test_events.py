@@ -52,7 +52,7 @@ async def test_events_are_filtered(site: ServedSite, run: Run) -> None:
     await site.put("pending")
     await site.add("pi")
     await run("add", "http://o/x")
-    assert seqs(await run("events", "--task", "00000001", "-o", "ndjson")) == [2]
+    assert seqs(await run("events", "--download", "00000001", "-o", "ndjson")) == [2]
     assert seqs(await run("events", "--node", "pi", "-o", "ndjson")) == [3]
     await site.commit(Cancel(site.tasks()[0].id))
     assert seqs(await run("events", "--kind", "node_joined,task_canceled", "-o", "ndjson")) == [1, 3, 5]

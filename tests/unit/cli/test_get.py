@@ -1,4 +1,4 @@
-"""`task get`: where files are saved, and how an interrupted download continues."""
+"""`get`: where files are saved, and how an interrupted download continues."""
 
 import asyncio
 import errno

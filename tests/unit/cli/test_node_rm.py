@@ -51,10 +51,10 @@ async def test_rm_shows_the_plan_and_applies_the_answer(
         "may run only on nas",
     ):
         assert words in ran.err
-    assert "`ariacluster task retry --status attention`" in ran.err.splitlines()[-1]
+    assert "`ariacluster retry --status attention`" in ran.err.splitlines()[-1]
     state = api.node.replica.state
     assert state.settings.deliver_to == state.tasks[LOST].spec.deliver_to == state.tasks[PINNED].spec.node == target
-    assert '"node_name": "nas"' in (await run("task", "show", LOST, "-o", "json")).out
+    assert '"node_name": "nas"' in (await run("show", LOST, "-o", "json")).out
     assert "film.mkv" in (await run("ls", "--node", "nas")).out
 
 

@@ -94,22 +94,22 @@ async def watch_added(site: ServedSite, *arguments: str, error: str = "") -> Ran
 async def test_output_in_a_pipe_has_no_escape_codes(site: ServedSite, api: ServedApi) -> None:
     _, two = await site.put("downloading", "pending")
     await site.fail(two, "x" * 300)
-    for arguments in (["status"], ["task", "ls"], ["node", "ls"]):
+    for arguments in (["status"], ["ls"], ["node", "status"]):
         ran = await ariacluster(*arguments, url=api.url)
         assert (ran.code, ran.err) == (0, "")
         assert "\x1b" not in ran.out
-    assert "x" * 300 in (await ariacluster("task", "ls", url=api.url)).out, "nothing is cut in a pipe"
+    assert "x" * 300 in (await ariacluster("ls", url=api.url)).out, "nothing is cut in a pipe"
     ran = await ariacluster("-o", "json", "status", url=api.url)
     assert msgspec.json.decode(ran.out, type=StatusResource).total_tasks == 2
 
 
 async def test_no_color_turns_colors_off(site: ServedSite, api: ServedApi) -> None:
     await site.put("downloading", urls=("http://o/" + quote("[red]\x1b[2J\u202e"),))
-    coloured = await on_terminal("task", "ls", url=api.url)
+    coloured = await on_terminal("ls", url=api.url)
     assert await coloured.ends() == 0
     assert "\x1b[1;34m↓ downloading" in coloured.text
     assert "\x1b[2J" not in coloured.text and "\\x1b[2J" in coloured.text
-    grey = await on_terminal("task", "ls", url=api.url, environ={"NO_COLOR": "1"})
+    grey = await on_terminal("ls", url=api.url, environ={"NO_COLOR": "1"})
     assert await grey.ends() == 0
     assert "34m" not in grey.text and "downloading" in grey.text
 
@@ -144,7 +144,7 @@ async def test_add_watch_leaves_results_on_the_terminal(site: ServedSite, api: S
     await terminal.shows("50%")
     for task in site.tasks():
         await site.complete(task.id, 4 * MB)
-    await terminal.shows("2 tasks")
+    await terminal.shows("2 downloads")
     assert await terminal.ends() == 1, "one of them was refused"
     assert "gopher://x" in terminal.err.decode()
     assert "\x1b[?25l" in terminal.text and terminal.text.count("\x1b[?25h") == 1
@@ -156,11 +156,11 @@ async def test_ending_a_watch_does_not_stop_downloads(
     site: ServedSite, api: ServedApi, sent: signal.Signals, code: int
 ) -> None:
     [one] = await site.put("downloading")
-    terminal = await on_terminal("task", "watch", "00000001", url=api.url)
+    terminal = await on_terminal("watch", "00000001", url=api.url)
     await terminal.shows("50%")
     terminal.process.send_signal(sent)
     assert await terminal.ends() == code
-    assert f"ariacluster task watch {one}" in (terminal.err.decode())
+    assert f"ariacluster watch {one}" in (terminal.err.decode())
     assert "Traceback" not in terminal.err.decode() + terminal.text
     assert terminal.text.rfind("\x1b[?25h") > terminal.text.rfind("\x1b[?25l"), "the cursor is back"
     assert site.tasks()[0].status == "downloading"
@@ -174,7 +174,7 @@ async def test_ctrl_c_during_drain_wait_does_not_stop_draining(site: ServedSite,
     out, err = await asyncio.wait_for(process.communicate(), 20)
     assert process.returncode == 130
     assert out.decode().count("1 task left") == 1
-    assert err.decode() == "alpha continues to drain. To stop it: ariacluster node undrain alpha\n"
+    assert err.decode() == "alpha continues to drain. To stop it: ariacluster node drain alpha --undo\n"
     assert api.node.cluster_status.node("alpha").status == "draining"
 
 
@@ -212,11 +212,11 @@ async def test_ctrl_c_is_silent_while_the_program_is_loaded() -> None:
 async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: ServedApi) -> None:
     await site.put("pending")
     screen, other = pty.openpty()
-    process = await launch("task", "rm", "--all", url=api.url, stdin=other, stdout=other)
+    process = await launch("rm", "--all", url=api.url, stdin=other, stdout=other)
     os.close(other)
     assert process.stderr is not None
     wanted = await asyncio.wait_for(process.stderr.readuntil(b"[y/N] "), 20)
-    assert wanted.decode() == "Remove 1 task? [y/N] "
+    assert wanted.decode() == "Remove 1 download? [y/N] "
     process.send_signal(signal.SIGINT)
     _, err = await asyncio.wait_for(process.communicate(), 20)
     os.close(screen)
@@ -228,20 +228,20 @@ async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: Served
 async def test_confirmation_accepts_yes_and_no(site: ServedSite, api: ServedApi, text: str, left: int) -> None:
     await site.put("pending")
     screen, other = pty.openpty()
-    process = await launch("task", "rm", "--all", url=api.url, stdin=other)
+    process = await launch("rm", "--all", url=api.url, stdin=other)
     os.close(other)
     os.write(screen, text.encode())
     out, err = await asyncio.wait_for(process.communicate(), 20)
     os.close(screen)
     assert len(site.tasks()) == left and process.returncode == (1 if left else 0)
-    assert out.decode() == ("" if left else "1 task removed.\n"), "the result alone"
+    assert out.decode() == ("" if left else "1 download removed.\n"), "the result alone"
     assert ("Nothing was changed." in err.decode()) is bool(left)
 
 
 async def test_closed_pipe_is_not_an_error(site: ServedSite, api: ServedApi) -> None:
     await site.put(*["pending"] * 1500)
     reader, writer = os.pipe()
-    process = await launch("task", "ls", "--all", "-o", "ndjson", url=api.url, stdout=writer)
+    process = await launch("ls", "--all", "-o", "ndjson", url=api.url, stdout=writer)
     os.close(writer)
     os.close(reader)
     _, err = await asyncio.wait_for(process.communicate(), 20)
@@ -258,10 +258,10 @@ async def test_ascii_terminal_gets_fallback_characters(site: ServedSite, api: Se
     for name in ("日本", "half"):
         await site.put("pending", out=name)
     ascii_only = {"PYTHONIOENCODING": "ascii"}
-    ran = await ariacluster("task", "ls", url=api.url, environ=ascii_only)
+    ran = await ariacluster("ls", url=api.url, environ=ascii_only)
     assert ran.code == 0 and "o pending" in ran.out and "????" in ran.out
     assert len({len(line.partition("Waiting")[0]) for line in ran.out.splitlines()[1:]}) == 1, "columns stay columns"
-    ran = await ariacluster("task", "ls", "-o", "json", url=api.url, environ=ascii_only)
+    ran = await ariacluster("ls", "-o", "json", url=api.url, environ=ascii_only)
     assert json.loads(ran.out)[0]["name"] == "日本", "JSON has a way to say it all the same"
 
 

@@ -7,7 +7,6 @@ import pty
 import signal
 import struct
 import termios
-from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -15,13 +14,10 @@ import pytest
 
 from ariacluster.cli.status_watch import DashboardState, draw, load_dashboard, tree
 from ariacluster.cli.tables_and_bars import sparkline
-from ariacluster.cli.task_list_watch import TaskListState
-from ariacluster.cli.task_list_watch import draw as draw_list
 from ariacluster.cli.task_view import SHADES, piece_map
 from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected
 from ariacluster.protocol.events import Hello, History, Nodes, Summary
-from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import NamedId
 from tests.support.cli import ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
@@ -152,26 +148,6 @@ def test_piece_map_shows_a_single_missing_piece() -> None:
 # -- the list
 
 
-async def test_ls_watch_shows_unfinished_tasks_first(site: ServedSite, api: ServedApi) -> None:
-    site.clock.advance(1)
-    await site.put("completed")
-    async with NodeClient(api.url) as client:
-        listing = TaskListState(client, TaskFilter(), "")
-        await listing.refresh(10)
-        assert [task.status for task in listing.tasks] == ["downloading", "pending", "completed", "failed"]
-        assert listing.total == 4
-        picked = TaskListState(client, TaskFilter(status=["failed"]), "")
-        await picked.refresh(10)
-        assert [task.status for task in picked.tasks] == ["failed"]
-    for width in (20, 80, 200):
-        for height in (3, 6, 24):
-            lines = draw_list(listing, width, height, datetime.now(UTC))
-            assert len(lines) <= height
-    assert "q: quit" in lines[-1].plain and lines[0].plain.startswith("4 tasks")
-    listing.problem = "Can't reach a node."
-    assert "reconnecting…  Can't reach a node." in draw_list(listing, 80, 24, datetime.now(UTC))[-1].plain
-
-
 # -- on a terminal
 
 
@@ -216,10 +192,9 @@ async def window(*arguments: str, url: str) -> Window:
     return Window(process, screen)
 
 
-@pytest.mark.parametrize("arguments", [["status", "--watch"], ["task", "ls", "--watch"]])
 @pytest.mark.parametrize("end", ["q", "SIGINT", "SIGTERM"])
-async def test_full_screen_view_restores_the_terminal(api: ServedApi, arguments: list[str], end: str) -> None:
-    terminal = await window(*arguments, url=api.url)
+async def test_full_screen_view_restores_the_terminal(api: ServedApi, end: str) -> None:
+    terminal = await window("status", "--watch", url=api.url)
     await terminal.shows("q: quit")
     assert "\x1b[?1049h" in terminal.text, "the other screen"
     terminal.resize(12, 50)
@@ -258,8 +233,8 @@ async def test_status_watch_prints_changes_as_ndjson(site: ServedSite, api: Serv
     await asyncio.wait_for(process.communicate(), 20)
 
 
-async def test_ls_watch_prints_changes_in_a_pipe(site: ServedSite, api: ServedApi) -> None:
-    process = await launch("task", "ls", "--watch", "--status", "pending,downloading", url=api.url)
+async def test_watch_with_a_filter_prints_changes_in_a_pipe(site: ServedSite, api: ServedApi) -> None:
+    process = await launch("watch", "--status", "pending,downloading", url=api.url)
     assert process.stdout is not None
     lines = [(await asyncio.wait_for(process.stdout.readline(), 20)).decode() for _ in range(2)]
     await api.polled()
@@ -272,7 +247,6 @@ async def test_ls_watch_prints_changes_in_a_pipe(site: ServedSite, api: ServedAp
 
 
 async def test_watch_fails_at_once_if_impossible(api: ServedApi) -> None:
-    for arguments in (["status", "--watch", "-o", "json"], ["task", "ls", "--watch", "-o", "json"]):
-        ran = await ariacluster(*arguments, url=api.url)
-        assert ran.code == 2 and "ndjson" in ran.err
+    ran = await ariacluster("status", "--watch", "-o", "json", url=api.url)
+    assert ran.code == 2 and "ndjson" in ran.err
     assert (await ariacluster("status", "--watch", url="http://127.0.0.1:1")).code == 3

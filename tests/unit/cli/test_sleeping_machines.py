@@ -41,7 +41,7 @@ async def test_only_an_unexpected_absence_is_a_problem(
     )
     status = (await run("status")).out
     assert f"beta is {word}" in status and ("!" in status) is (word == "offline")
-    assert f"which is {word}" in (await run("task", "get", task)).err
+    assert f"which is {word}" in (await run("get", task)).err
     [event] = HistoryService(site.leader().replica).query(kinds=["node_lost", "node_stopped"])
     assert event.kind == kind and word in event.text
 
@@ -116,7 +116,7 @@ async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:
     task = await node.submit(TaskCreate(url=URL, deliver_to="here"))
     assert (task.deliver_to, task.deliver_to_name) == (node.me.id, "alpha")
     [other] = await site.put("pending")
-    assert (await node.actions.edit(other, TaskPatch(deliver_to="here"))).deliver_to == node.me.id
+    assert (await node.task_actions.edit(other, TaskPatch(deliver_to="here"))).deliver_to == node.me.id
 
 
 async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -127,5 +127,5 @@ async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, mo
     own.add(beta.address)
     assert (await run("add", URL, "--deliver-to", "here")).code == 0
     assert [task.spec.deliver_to for task in site.leader().replica.state.tasks.values()] == [beta.id]
-    assert (await run("settings", "set", "deliver_to=here")).code == 0
+    assert (await run("settings", "deliver_to=here")).code == 0
     assert site.leader().replica.state.settings.deliver_to == beta.id

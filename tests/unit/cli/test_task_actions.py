@@ -24,22 +24,22 @@ async def test_bulk_action_changes_matching_tasks(site: ServedSite, run: Run) ->
     await site.put("failed")
     await site.put("failed", tags={"a": "b"})
     await site.put("pending", "completed")
-    ran = await run("task", "retry", "--tag", "a=b", "--yes")
-    assert (ran.code, ran.out, ran.err) == (0, "1 task queued again.\n", "")
+    ran = await run("retry", "--tag", "a=b", "--yes")
+    assert (ran.code, ran.out, ran.err) == (0, "1 download queued again.\n", "")
     assert states(site) == ["failed", "pending", "pending", "completed"]
-    ran = await run("task", "pause", "--all", "-y", "-o", "json")
+    ran = await run("pause", "--all", "-y", "-o", "json")
     assert msgspec.json.decode(ran.out, type=BulkResult).done_count == 2
     assert states(site) == ["failed", "paused", "paused", "completed"]
-    assert (await run("task", "resume", "--search", "FILE-3", "--yes")).code == 0
+    assert (await run("resume", "--search", "FILE-3", "--yes")).code == 0
     assert states(site) == ["failed", "paused", "pending", "completed"]
-    assert (await run("task", "rm", "--status", "failed,completed", "--yes")).out == "2 tasks removed.\n"
+    assert (await run("rm", "--status", "failed,completed", "--yes")).out == "2 downloads removed.\n"
     assert len(site.tasks()) == 2
 
 
 async def test_bulk_action_lists_the_first_errors(site: ServedSite, run: Run) -> None:
     await site.put(*["completed"] * 13, "pending")
-    ran = await run("task", "pause", "--status", "completed,pending", "--yes")
-    assert ran.code == 1 and ran.out == "1 task paused.\n"
+    ran = await run("pause", "--status", "completed,pending", "--yes")
+    assert ran.code == 1 and ran.out == "1 download paused.\n"
     assert ran.err.count("is completed; pause requires") == 10 and "… and 3 more errors." in ran.err
 
 
@@ -55,11 +55,11 @@ async def test_confirmation_shows_number_and_filter(
 
     monkeypatch.setattr("ariacluster.cli.prompt.confirm", confirm)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    ran = await run("task", "rm", "--status", "failed", "--search", "file")
-    assert wanted == ["Remove 2 tasks (failed, 'file' in name or link)?"]
+    ran = await run("rm", "--status", "failed", "--search", "file")
+    assert wanted == ["Remove 2 downloads (failed, 'file' in name or link)?"]
     assert ran.code == 1 and "Nothing was changed." in ran.err and len(site.tasks()) == 2
     monkeypatch.setattr(sys.stdin, "isatty", lambda: False)
-    ran = await run("task", "rm", "--all")
+    ran = await run("rm", "--all")
     assert ran.code == 1 and "--yes" in ran.err and len(site.tasks()) == 2
 
 
@@ -74,35 +74,35 @@ async def test_deleting_files_asks_with_their_size(site: ServedSite, run: Run, m
 
     monkeypatch.setattr("ariacluster.cli.prompt.confirm", confirm)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    assert (await run("task", "rm", "--data", "00000001")).code == 1
-    assert (await run("task", "rm", "--data", "--all")).code == 0
+    assert (await run("rm", "--data", "00000001")).code == 1
+    assert (await run("rm", "--data", "--all")).code == 0
     assert questions == [
-        "Remove 1 task and delete the files on all nodes? This frees up to 5.00 MB.",
-        "Remove 2 tasks and delete the files on all nodes? This frees up to 10.0 MB.",
+        "Remove 1 download and delete the files on all nodes? This frees up to 5.00 MB.",
+        "Remove 2 downloads and delete the files on all nodes? This frees up to 10.0 MB.",
     ]
     assert not site.tasks()
 
 
 async def test_bulk_action_without_matches_does_not_ask(site: ServedSite, run: Run) -> None:
     await site.add("nas")
-    ran = await run("task", "cancel", "--node", "nas")
+    ran = await run("cancel", "--node", "nas")
     assert (ran.code, ran.out) == (0, "") and "No matching tasks (on nas)" in ran.err
-    assert (await run("task", "pause", "--all", "-o", "json")).code == 0
+    assert (await run("pause", "--all", "-o", "json")).code == 0
 
 
 @pytest.mark.parametrize("arguments", [[], ["0001", "--all"], ["0001", "--status", "failed"], ["--status", "odd"]])
 async def test_ids_and_filter_exclude_each_other(api: ServedApi, run: Run, arguments: list[str]) -> None:
-    ran = await run("task", "rm", *arguments)
+    ran = await run("rm", *arguments)
     assert (ran.code, ran.out, api.requests) == (2, "", [])
 
 
 async def test_actions_read_ids_from_stdin(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     await site.put("pending", "pending", "pending")
     monkeypatch.setattr(sys, "stdin", io.StringIO("00000001\n00000003\n00000001\n"))
-    assert (await run("task", "rm", "-")).code == 0
+    assert (await run("rm", "-")).code == 0
     assert [task.name for task in site.tasks()] == ["file-2.bin"]
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
-    ran = await run("task", "rm", "-")
+    ran = await run("rm", "-")
     assert (ran.code, ran.out, ran.err) == (0, "", "")
 
 
@@ -114,19 +114,19 @@ async def test_edit_changes_only_given_options(site: ServedSite, run: Run) -> No
     [one] = await site.put("pending", tags={"a": "b"}, options={"split": "4"}, **given)
     before = site.leader().task(one).spec
     ran = await run(
-        "task", "edit", "00000001", "--priority", "High", "--tag", "c=d", "--tag", "a=", "--max-attempts", "9"
+        "edit", "00000001", "--priority", "High", "--set-tag", "c=d", "--set-tag", "a=", "--max-attempts", "9"
     )
     assert (ran.code, ran.err) == (0, "")
     changes = {"priority": Priority.HIGH, "tags": {"c": "d"}, "max_attempts": 9}
     assert site.leader().task(one).spec == msgspec.structs.replace(before, **changes)
-    resets = ["--node", "any", "--out", "", "--checksum", "", "--not-before", "now", "--option", "split="]
-    assert (await run("task", "edit", "00000001", *resets, "--dir", "isos", "--header", "Accept: a/b")).code == 0
+    resets = ["--set-node", "any", "--out", "", "--checksum", "", "--not-before", "now", "--option", "split="]
+    assert (await run("edit", "00000001", *resets, "--dir", "isos", "--header", "Accept: a/b")).code == 0
     expected = TaskSpec(urls=before.urls, dir="isos", headers=("Accept: a/b",))
     assert site.leader().task(one).spec == msgspec.structs.replace(expected, **changes)
-    assert (await run("task", "edit", "00000001")).code == 2
-    assert (await run("task", "edit", "00000001", "--not-before", "soon")).code == 2
+    assert (await run("edit", "00000001")).code == 2
+    assert (await run("edit", "00000001", "--not-before", "soon")).code == 2
     await site.put("completed")
-    assert (await run("task", "edit", "00000002", "--dir", "x")).code == 1
+    assert (await run("edit", "00000002", "--dir", "x")).code == 1
 
 
 # -- lists
@@ -141,15 +141,15 @@ async def test_ls_filters_and_sorts(site: ServedSite, run: Run) -> None:
     await site.download(largest, 1, 9, node="nas")
 
     async def names(*arguments: str) -> list[str]:
-        return [task["name"] for task in json.loads((await run("task", "ls", "-o", "json", *arguments)).out)]
+        return [task["name"] for task in json.loads((await run("ls", "-o", "json", *arguments)).out)]
 
     assert await names("--node", "nas") == ["file-3.bin"]
     assert await names("--tag", "a") == await names("--tag", "a=b") == ["apple"]
     assert await names("--search", "zeb") == ["Zebra"]
     assert await names("--sort", "-size") == ["file-3.bin", "Zebra", "apple"]
-    ran = await run("task", "ls", "--node", "attic")
+    ran = await run("ls", "--node", "attic")
     assert "No matching tasks (on attic)." in ran.err
-    ran = await run("task", "ls", "--sort", "colour")
+    ran = await run("ls", "--sort", "colour")
     assert ran.code == 2 and "updated" in ran.err
 
 
@@ -163,13 +163,13 @@ async def test_show_prints_pieces_of_a_running_task(
         servers=(("http://slow", 10), ("http://fast", 5_000_000)),
     )  # fmt: skip
     monkeypatch.setattr(site.leader().downloader, "detail", AsyncMock(return_value=detail))
-    story = (await run("task", "show", "00000001")).out
+    story = (await run("show", "00000001")).out
     assert "Pieces  6 of 10, 1.05 MB each" in story and "  ████····██" in story
     assert "1 of 2 selected" in story and "50%  d/a.iso" in story and "d/no" not in story
     assert story.index("http://fast") < story.index("http://slow") and "3 seeders" in story
     assert "UPLINK" not in story
     await site.complete(one)
-    assert "Pieces" not in (await run("task", "show", "00000001")).out
+    assert "Pieces" not in (await run("show", "00000001")).out
 
 
 async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,7 +179,7 @@ async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, mo
         LiveNode(id="b", name="attic", uplink="lte", downloaded=100_000_000, speed=0),
     ]
     monkeypatch.setattr(LiveDetails, "fetch", AsyncMock(return_value=LiveResource(id="1", running=True, nodes=nodes)))
-    story = (await run("task", "show", "00000001")).out
+    story = (await run("show", "00000001")).out
     rows = [" ".join(filter(str.isascii, line.split())) for line in story.splitlines()]
     assert rows[-4:] == [
         "Nodes other nodes relay parts of the file to nas",
@@ -191,4 +191,4 @@ async def test_show_prints_the_share_of_each_node(site: ServedSite, run: Run, mo
 
 async def test_starts_are_not_shown_as_used_attempts(site: ServedSite, run: Run) -> None:
     [task] = await site.put("downloading")
-    assert "attempts at most 5" in " ".join((await run("task", "show", task)).out.split())
+    assert "attempts at most 5" in " ".join((await run("show", task)).out.split())

@@ -15,7 +15,7 @@ async def test_short_commands_take_names(site: ServedSite, run: Run) -> None:
     first, _ = await site.put("pending", "pending")
     assert (await run("pause", "file-1.bin", first)).code == 0
     assert [task.status for task in site.tasks()] == ["paused", "pending"]
-    for command in (["resume"], ["task", "show"], ["events", "--task"], ["rm"]):
+    for command in (["resume"], ["show"], ["events", "--download"], ["rm"]):
         assert (await run(*command, "file-1.bin")).code == 0
     assert (await run("rm", "file-2")).code == 1
     assert [task.name for task in site.tasks()] == ["file-2.bin"]
@@ -36,7 +36,7 @@ async def test_line_of_stdin_is_one_name(site: ServedSite, run: Run, monkeypatch
         await site.put("pending", out=name)
     monkeypatch.setattr(sys, "stdin", io.StringIO("my film\n\n"))
     assert (await run("rm", "-")).code == 0
-    for command in (["rm", "--data"], ["task", "verify"], ["task", "watch"]):
+    for command in (["rm", "--data"], ["verify"], ["watch"]):
         assert (await run(*command, "-")).code == 0, "stdin is empty now"
     assert [task.name for task in site.tasks()] == ["film"]
 
@@ -49,7 +49,7 @@ async def test_limited_list_has_running_tasks_first(site: ServedSite, run: Run) 
 
 @pytest.mark.parametrize(
     ("typed", "meant"),
-    [("retry", "task retry"), ("node list", "node ls"), ("stauts", "status"), ("https://example.org/a", "add URL")],
+    [("drain", "node drain"), ("node list", "node status"), ("stauts", "status"), ("https://example.org/a", "add URL")],
 )
 async def test_unknown_command_suggests_another(run: Run, typed: str, meant: str) -> None:
     ran = await run(*typed.split())
@@ -86,18 +86,18 @@ async def test_download_that_completes_during_the_question_stays(
 
     def confirm(question: str) -> bool:
         asyncio.run_coroutine_threadsafe(site.complete(late, 10), loop).result(10)
-        return "3 tasks" in question
+        return "3 downloads" in question
 
     monkeypatch.setattr("ariacluster.protocol.routes.MAX_LIMIT", 2)
     monkeypatch.setattr("ariacluster.cli.prompt.confirm", confirm)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    assert (await run("rm", "--data", "--status", "completed")).out == "3 tasks removed.\n"
+    assert (await run("rm", "--data", "--status", "completed")).out == "3 downloads removed.\n"
     assert [task.id for task in site.tasks()] == [late]
 
 
 async def test_action_selects_the_same_tags_as_the_list(site: ServedSite, run: Run) -> None:
     tagged, other = await site.put("pending", "pending")
-    await run("task", "edit", tagged, "--tag", "a=1", "--tag", "b=2")
+    await run("edit", tagged, "--set-tag", "a=1", "--set-tag", "b=2")
     assert tagged in (await run("ls", "--tag", "a=1,b=2", "-o", "json")).out
     await run("rm", "--yes", "--tag", "a=1,b=2")
     assert [task.id for task in site.tasks()] == [other]

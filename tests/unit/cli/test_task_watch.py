@@ -14,6 +14,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
 from ariacluster.domain.task import Result
+from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import NamedId, TaskResource, TransferResource
 from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Register, Remove, Start
 from tests.support.fakes.served_site import ServedApi, ServedSite
@@ -95,7 +96,7 @@ async def test_watch_of_completed_tasks_has_not_failed(site: ServedSite, client:
 
 async def test_watch_all_ends_when_no_task_is_unfinished(site: ServedSite, client: NodeClient) -> None:
     early, *_ = await site.put("downloading", "paused", "completed")
-    watch, view = Watch(client, everything=True), RecordingView()
+    watch, view = Watch(client, matching=TaskFilter()), RecordingView()
     following = asyncio.create_task(watched(watch, client, view))
     await view.shows("file-1.bin downloading")
     [late] = await site.put("pending", out="late")
@@ -111,7 +112,7 @@ async def test_watch_all_ends_when_no_task_is_unfinished(site: ServedSite, clien
 async def test_paused_task_is_followed_only_if_given(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
     [one] = await site.put("downloading", out="x")
     view = RecordingView()
-    following = asyncio.create_task(watched(Watch(client, everything=True), client, view))
+    following = asyncio.create_task(watched(Watch(client, matching=TaskFilter()), client, view))
     await view.shows("x downloading")
     await site.commit(Pause(one))
     assert (await following).lines[-1] == "x paused"
@@ -158,7 +159,7 @@ async def test_follow_fails_after_a_long_outage(
 async def test_follow_fails_if_the_node_never_answered(api: ServedApi, client: NodeClient) -> None:
     await api.stop()
     with pytest.raises(NotReached):
-        await watched(Watch(client, everything=True), client)
+        await watched(Watch(client, matching=TaskFilter()), client)
 
 
 async def test_watch_fails_if_the_task_completes_on_another_node_than_the_user_has_asked_for(

@@ -32,7 +32,7 @@ def node(site: FakeSite) -> SiteNode:
 async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     assert node.node_actions.find(other.me.id).name == node.node_actions.find("n").name == "n"
-    with pytest.raises(NotFound, match="node ls"):
+    with pytest.raises(NotFound, match="node status"):
         node.node_actions.find("x")
     await site.commit(MarkLost(other.me.id, 1))
     await site.commit(Register(Member(id="2" * 8, name="n", address="x", port=1, raft_address="x:2")))

@@ -294,7 +294,7 @@ async def test_user_is_told_once_who_can_read_a_new_secret(run: Run, api: Served
     assert await warnings("add", f"{LINK}1") == 0
     assert await warnings("-o", "json", "add", f"{LINK}2", "http://ada:word@origin.example/3", *cookie) == 1
     task_id = list(api.node.replica.state.tasks)[-1]
-    assert await warnings("task", "edit", task_id, "--priority", "high") == 0
-    assert await warnings("task", "edit", task_id, "--header", "Cookie: c=d") == 1
-    assert await warnings("settings", "set", "notify=https://hook.example/secret") == 1
-    assert await warnings("settings", "set", "slots=2") == 0
+    assert await warnings("edit", task_id, "--priority", "high") == 0
+    assert await warnings("edit", task_id, "--header", "Cookie: c=d") == 1
+    assert await warnings("settings", "notify=https://hook.example/secret") == 1
+    assert await warnings("settings", "slots=2") == 0

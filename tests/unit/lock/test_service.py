@@ -62,7 +62,7 @@ async def test_watch_says_that_failover_needs_a_token_and_waits(
     monkeypatch.setattr(task_watch, "MAX_MISSES", 1)
     monkeypatch.setattr(task_watch, "REQUEST_TIMEOUT_S", 0.5)
     monkeypatch.setattr(task_watch, "node_urls", lambda *_: [api.url, site.apis["beta"].url])
-    view = asyncio.ensure_future(run("task", "watch", task.id))
+    view = asyncio.ensure_future(run("watch", task.id))
     await until(lambda: "GET /nodes" in api.requests[:-1])
     await api.stop()
     await until(lambda: bool(site.apis["beta"].requests))

@@ -156,8 +156,8 @@ async def test_retry_helps_lost_and_failed_downloads_and_advises_on_the_others(h
 
     assert result.done == ["lost", "failed"]
     advice = {item.id: item.problem.detail for item in result.refused if item.problem}
-    assert "`ariacluster task edit tagged --node any --tag disk=`" in advice["tagged"]
-    assert "`ariacluster task trust login --user NAME`" in advice["login"]
+    assert "`ariacluster edit tagged --set-node any --set-tag disk=`" in advice["tagged"]
+    assert "`ariacluster login login --user NAME`" in advice["login"]
     assert "`ariacluster node rm nas`" in advice["lost-target"]
     assert await home.troubles() == {"lost-target": "no_target", "login": "login", "tagged": "no_node"}
 
@@ -208,8 +208,8 @@ async def test_status_names_settings_with_a_missing_target(home: Home) -> None:
     assert "`ariacluster node rm nas`" in " ".join(home.services.cluster_status.status().problems)
     await home.commit(UpdateSettings(ClusterSettings(deliver_to="nobody", delivery_rules=settings.delivery_rules)))
     problems = " ".join(home.services.cluster_status.status().problems)
-    assert "`ariacluster settings set deliver_to=`" in problems
-    assert "`ariacluster settings set delivery_rules='kind=backup: 2'`" in problems
+    assert "`ariacluster settings deliver_to=`" in problems
+    assert "`ariacluster settings delivery_rules='kind=backup: 2'`" in problems
 
 
 async def test_index_reads_a_large_state_in_chunks_and_counts_without_reading_tasks(
