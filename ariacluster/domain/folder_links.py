@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.hub_links import SOURCE, is_hub_folder, is_hub_link, to_address
+from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.url_parser import has_token, split
 
 _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | re.DOTALL)
@@ -23,7 +24,7 @@ def resolve(link: str, hub: str) -> tuple[str, str]:
         return _s3_address(link), "s3"
     if is_hub_link(link, hub):
         return to_address(link, hub), SOURCE
-    return link, ""
+    return with_scheme(link), ""
 
 
 def _s3_address(link: str) -> str:
@@ -44,7 +45,7 @@ def is_folder(link: str, hub: str = "") -> bool:
 
 def may_be_folder(link: str) -> bool:
     """Return whether it is worth asking the server if the link is a folder."""
-    url = split(link)
+    url = split(with_scheme(link))
     if url.scheme in ("http", "https") and SHARE.fullmatch(url.path):
         return True  # The node asks the share's WebDAV address, so it can't use up a link that works only once.
     # A link with a token may work only once, and some servers count any request.

@@ -69,6 +69,14 @@ _FILE_TYPES = BINARY | {
     "txt", "xml",
 }  # fmt: skip
 
+_BARE_SERVER = re.compile(
+    r"""(?:[\w-]{1,63}\.){1,10}(?P<domain>[^\W\d_]{2,24}|xn--[a-z0-9-]{1,59})(?::[0-9]{1,5}(?![^/?])|[/?])
+        | (?:[0-9]{1,3}(?:\.[0-9]{1,3}){3}|\[[0-9a-f:]{2,39}\]|localhost)(?::[0-9]{1,5})?/
+        | [\w-]{1,63}:[0-9]{1,5}/""",
+    re.IGNORECASE | re.VERBOSE,
+)
+"""The start of a link without a scheme. It needs a path or a port, because `debian.torrent` looks like a host name, too."""
+
 _PUNCTUATION = ".,;:!?'\"*…"
 """Follows links in sentences."""
 
@@ -83,8 +91,15 @@ def clean_link(text: str) -> str:
     text = _join_lines(text.strip())
     if found := _HASH.fullmatch(text):
         return f"magnet:?xt=urn:btih:{lower(found[1])}"
-    links = find_links(text)
+    links = find_links(with_scheme(text))
     return links[0] if len(links) == 1 else text
+
+
+def with_scheme(text: str) -> str:
+    """Put `https://` before a text that begins like `example.org/a.zip` or `nas:8080/a.zip`. Return other text as it is."""
+    found = _BARE_SERVER.match(text)
+    is_server = found is not None and lower(found["domain"] or "") not in _FILE_TYPES
+    return f"https://{text}" if is_server else text
 
 
 def find_links(text: str) -> list[str]:
@@ -219,7 +234,7 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
         inner = _packed_link(link)
         return _clean(inner, is_packed=True) if not is_packed and _START.match(inner) else _escape(link)
     if lower(link[:4]) == "www.":
-        link = f"http://{link}"
+        link = f"https://{link}"
     found = _SCHEME.match(link)
     while found and (repeated := _SCHEME.match(link, found.end())):  # http://https://…
         found = repeated

@@ -14,8 +14,8 @@ import msgspec
 from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import fit
-from ariacluster.domain.pasted_links import find_links, have_same_name
-from ariacluster.domain.task_validation import shorten_trackers
+from ariacluster.domain.pasted_links import find_links, have_same_name, with_scheme
+from ariacluster.domain.task_validation import MAX_URLS, shorten_trackers
 from ariacluster.messages import message
 from ariacluster.protocol.requests import TaskCreate
 
@@ -124,7 +124,7 @@ def _is_option(line: str, *, is_first: bool) -> bool:
     """Return whether the line is an option. Pasted text often lacks the indentation."""
     found = _OPTION.match(line)
     if line[0] in " \t":
-        return found is not None or not find_links(line)
+        return found is not None or not find_links(with_scheme(line.strip()))
     return found is not None and (found[1] in OPTIONS or (is_first and not find_links(line)))
 
 
@@ -138,6 +138,10 @@ def _option_error(line: str, number: int, *, has_link: bool) -> str:
 def _downloads_in(line: str) -> list[list[str]]:
     """Return the links of each download in a line: mirrors are separated by tabs, or have the same file name. A line without
     a link is returned as it is."""
+    words = line.split(maxsplit=MAX_URLS)
+    if len(words) > 1 and all(find_links(with_scheme(word)) for word in words):
+        # A single link gets its scheme from the node, which knows whether it leads to its mirror of Hugging Face.
+        line = re.sub(r"\S+", lambda word: with_scheme(word[0]), line)
     links = find_links(line)
     tabbed = all(map(find_links, filter(str.strip, line.split("\t"))))
     if len(links) > 1 and not ("\t" in line and tabbed) and not have_same_name(links):

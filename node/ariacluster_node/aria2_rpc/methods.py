@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
+from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.access import Scope
@@ -542,7 +543,8 @@ class Aria2Methods:
 
 def _is_url(text: str) -> bool:
     """Return whether aria2 would try to download it: it needs a scheme, and is not a local file."""
-    return re.match(r"(?!file:)[A-Za-z][A-Za-z0-9+.-]*:", text) is not None
+    lacks_scheme = with_scheme(text) != text  # `nas:8080/a.zip` only seems to have one.
+    return not lacks_scheme and re.match(r"(?!file:)[A-Za-z][A-Za-z0-9+.-]*:", text) is not None
 
 
 def _with_web_seeds(document: str, urls: list[str]) -> str:

@@ -199,6 +199,7 @@ async def test_added_download_is_known_at_every_node(site: FakeSite, rpc: RpcCli
         (("http://x",), "The parameter at 0 has wrong type."),
         (([],), "URI is not provided."),
         ((["file:///etc/passwd"],), "No URI to download."),
+        ((["example.org/a.zip", "www.example.org/a.zip", "nas:8080/a.zip"],), "No URI to download."),
         (([URL], {}, -1), "Position must be greater than or equal to 0."),
         (([URL], {"split": "0"}), "We encountered a problem while processing the option '--split'."),
         (([URL], {"gid": "zz"}), "No URI to download."),

@@ -45,7 +45,13 @@ FILE = "https://one.example/f.iso"
         ("ttps://one.example/f", "https://one.example/f"),
         ("http://https://one.example/f", "https://one.example/f"),
         ("https：//one.example/f", "https://one.example/f"),
-        ("www.one.example/f", "http://www.one.example/f"),
+        ("www.one.example/f", "https://www.one.example/f"),
+        ("One.example/a b.zip", "https://one.example/a%20b.zip"),
+        ("one.example:8443", "https://one.example:8443"),
+        ("one.example?to=http://two.example/f", "https://one.example?to=http://two.example/f"),
+        ("nas:8080/f", "https://nas:8080/f"),
+        ("192.0.2.1/f", "https://192.0.2.1/f"),
+        ("[2001:db8::1]:8080/f", "https://[2001:db8::1]:8080/f"),
         ("http://bücher.example/ü", "http://xn--bcher-kva.example/ü"),
         ("http://me@straße.example:81/", "http://me@xn--strae-oqa.example:81/"),
         ("ftp://one.example/f.txt;type=i", "ftp://one.example/f.txt"),
@@ -111,6 +117,10 @@ def test_pasted_link_is_cleaned_up(text: str, link: str) -> None:
     [
         (f"{FILE} https://two.example/", "several links"),
         ("a disk", "no link"),
+        *(
+            (name, "not a link")
+            for name in ("debian.torrent", "list.txt", "./x", "../a.b/x", "/a.b/x", "v1.2/x", "a.zip/x")
+        ),
         (f"magnet:?xt=urn:btmh:1220{'a' * 64}", "version 2"),
         ("magnet:?xt=urn:btih:12", "info hash"),
         ("blob:https://one.example/f", "'blob'"),

@@ -152,3 +152,16 @@ def test_usual_option_in_a_list_gives_a_valid_task(option: str) -> None:
 @pytest.mark.parametrize("folder", ["${HOME}/Downloads", r"\\nas\films", r"D:\films"])
 def test_absolute_folder_is_skipped(folder: str) -> None:
     assert parse(f"dir={folder}\nhttp://a/1")[0].skipped == ["dir"]
+
+
+def test_links_need_no_scheme() -> None:
+    entries = parse(
+        "a.example/1\n  out=a.example/x\n  a.example/2\na.example/3\tb.example/4\na.example/5 http://a.example/6"
+    )
+    assert [validate_task(urls=entry.urls).urls for entry in entries] == [
+        ("https://a.example/1",),
+        ("https://a.example/2",),
+        ("https://a.example/3", "https://b.example/4"),
+        ("https://a.example/5",),
+        ("http://a.example/6",),
+    ]

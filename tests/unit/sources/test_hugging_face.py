@@ -132,7 +132,7 @@ def test_ordinary_download_gets_the_file_instead_of_its_page(link: str, stored: 
         ("org/name", "`hf://org/name`"),
         ("org/name-3.1:Q4_K_M", "`hf://org/name-3.1:Q4_K_M`"),
         ("datasets/org/name", "`hf://datasets/org/name`"),
-        ("example.org/file", "magnet, hf, s3"),
+        ("v1.2/file", "magnet, hf, s3"),
         ("hf://org/name", "POST /groups"),
         ("s3://bucket/key", "POST /groups"),
     ],

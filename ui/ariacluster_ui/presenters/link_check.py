@@ -6,6 +6,7 @@ from typing import Any
 
 from ariacluster.domain import folder_links, hub_links
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task_validation import validate_links
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import error_from
@@ -36,7 +37,8 @@ def check_text(text: str, hub: str = "") -> dict[str, Any]:
     only_link = None
     for entry in entries:
         link = entry.urls[0]
-        is_alone, is_folder = len(entries) == 1 and text.strip() == link, folder_links.is_folder(link, hub)
+        is_alone = len(entries) == 1 and link in (text.strip(), with_scheme(text.strip()))
+        is_folder = folder_links.is_folder(link, hub)
         if is_folder and not is_alone:
             invalid[entry.line] = t("folder.not_alone")
             continue
