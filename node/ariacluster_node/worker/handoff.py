@@ -67,10 +67,18 @@ class HandoffTarget:
         """Return the state of each transfer by task id, including ended ones until they are dropped."""
         return self._states | {
             task_id: msgspec.structs.replace(
-                self._states[task_id], total=one.total, completed=one.completed, speed=one.speed
+                self._states[task_id],
+                total=self._whole_size(task_id, running.total),
+                completed=running.completed,
+                speed=running.speed,
             )
-            for task_id, one in self._running.items()
+            for task_id, running in self._running.items()
         }
+
+    def _whole_size(self, task_id: str, transfer_bytes: int) -> int:
+        """Return the size of the task's files, 0 if it is unknown. A hand-off carries only the part that is downloaded."""
+        task = self._replica.state.tasks.get(task_id)
+        return task.size if task and not task.source else transfer_bytes
 
     def begin(self, task: Task, name: str = "") -> None:
         """Fetch the file of the task's source, which is to get this `name`, or else its partial download."""
@@ -95,7 +103,11 @@ class HandoffTarget:
                 length = None
                 await self._delete_partial(task.id)
             self._states[task.id] = Transfer(
-                attempt=task.attempt, ended=True, succeeded=length is not None, total=length or 0, completed=length or 0
+                attempt=task.attempt,
+                ended=True,
+                succeeded=length is not None,
+                total=self._whole_size(task.id, length or 0),
+                completed=length or 0,
             )
         except Exception as error:
             self._states.pop(task.id, None)

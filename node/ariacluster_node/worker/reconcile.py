@@ -39,6 +39,7 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     ended: bool = False
     succeeded: bool = False
     total: int = 0
+    """The size of the whole download, of which a hand-off brings only a part."""
     completed: int = 0
     speed: int = 0
 
