@@ -38,11 +38,14 @@ from ariacluster_node.api.route_declarations import (
     integer,
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
-from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.files.share_links import ShareLinks, node_for_link
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
+from ariacluster_node.state.api_resources import valid_https_url
 from ariacluster_node.tasks.file_pages import FileQuery
 
 log = structlog.get_logger()
+
+_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto")
 
 routes = Routes()
 
@@ -199,10 +202,7 @@ async def share(request: web.Request) -> web.Response:
     with client_limits.forwarding(request):
         await request.app[FILES].require(task, body.file)
     token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
-    # The link keeps the host name that the client used, unless that would lead other machines to themselves.
-    scheme = "https" if host_check.is_https(request.scheme, request.headers) else "http"
-    origin = services.local_node.member.api_url if _is_loopback(request.host) else f"{scheme}://{request.host}"
-    url = origin + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
+    url = _origin_of_link(request, task) + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
     return json_response(resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
 
 
@@ -334,6 +334,19 @@ async def _stream(
         log.info("file not sent completely", path=request.path, reason=str(error))
         abort_connection(request)
     return response
+
+
+def _origin_of_link(request: web.Request, task: Task) -> str:
+    """Return the scheme, host and port of a share link."""
+    services = request.app[SERVICES]
+    me, is_https = services.local_node.member, host_check.is_https(request.scheme, request.headers)
+    node = node_for_link(task, me, services.replica.state.members.values())
+    # A name with a certificate or a reverse proxy may be the only one that the receiver of the link can reach.
+    is_public = is_https or any(name in request.headers for name in _PROXY_HEADERS)
+    keeps_host = is_public or not me.sleeps or node.id == me.id
+    if keeps_host and not _is_loopback(request.host):
+        return f"{'https' if is_https else 'http'}://{request.host}"
+    return valid_https_url(node) or f"http://{node.api_address}"
 
 
 def _is_loopback(host: str) -> bool:

@@ -10,11 +10,12 @@ replaces any, and one to all of them when a sync or a retry has brought new file
 import hmac
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
-from ariacluster.domain.task import Task, name_of
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import CopyState, Task, name_of
 from ariacluster_node.state.commands import RecordShare, RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -77,6 +78,25 @@ class ShareLinks:
             raise NotReady("file_error.no_cluster")
         signed = b"share link" + content + task.link_revision.to_bytes(8, "big") + version.encode()
         return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
+
+
+def node_for_link(task: Task, me: Member, members: Iterable[Member]) -> Member:
+    """Return the node that a link should lead to, so that it works as long as possible. Any node can serve it, but only
+    while a node with the files is online, too."""
+    keeping = {copy.folder for copy in task.copies if not copy.surplus and copy.state is not CopyState.DAMAGED}
+    # A link-local address means something only on the machine that has seen it.
+    others = [member for member in members if member.id != me.id and "%" not in member.address]
+    online = [me, *(member for member in others if not (member.lost_since or member.vote_released))]
+    holders = [member for member in online if member.folder in keeping]
+    in_order_of_preference = [
+        *(member for member in holders if not member.sleeps),
+        *([me] if me in holders else []),
+        # A laptop changes its address, and serves only the other nodes when it is away from home.
+        *(member for member in online if not member.sleeps),
+        *holders,
+        me,
+    ]
+    return in_order_of_preference[0]
 
 
 def _check_finished(task: Task, file: int) -> int:

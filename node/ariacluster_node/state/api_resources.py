@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from ariacluster import credential_detection
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
 from ariacluster.messages import message, text_fields, to_text
@@ -171,13 +172,18 @@ def node_resource(
         waits_for=waits_for[:MAX_WAITS_FOR],
         peak_speed=report.peak_speed if report else 0,
         ui_port=member.ui_port,
-        https_url=member.https_url if _HTTPS_URL.fullmatch(member.https_url) else "",
+        https_url=valid_https_url(member),
         download_folder=member.download_folder,
         hf_cache=member.hf_cache,
         machine=member.machine,
         aliases=list(member.aliases),
         offline_reason=offline_reason(view),
     )
+
+
+def valid_https_url(member: Member) -> str:
+    """Return the URL of a node's API over HTTPS; empty if it has none that is safe to link to."""
+    return member.https_url if _HTTPS_URL.fullmatch(member.https_url) else ""
 
 
 def offline_reason(view: NodeView) -> str:

@@ -95,6 +95,11 @@ async def test_share_file(tmp_path: Path) -> None:
         ran = await ariacluster("share", task["id"], "-o", "json", url=f"http://{cluster.nodes[0].address}")
         assert ran.code == 0, ran.err
         path = URL(json.loads(ran.out)["url"]).raw_path
+        _, task = await cluster.nodes[0].get(f"/tasks/{task['id']}")
+        holder = next(node for node in cluster.nodes if node.name == task["node_name"])
+        for node in cluster.nodes:
+            link = (await node.post(f"/tasks/{task['id']}/share", {}))[1]["url"]
+            assert link.startswith(f"http://{holder.address}/")
         for node in cluster.nodes:
             assert (await fetch(node, path))[::2] == (200, CONTENT)
             assert (await fetch(node, path, Range="bytes=5-9"))[::2] == (206, CONTENT[5:10])

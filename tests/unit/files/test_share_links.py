@@ -5,8 +5,9 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 import pytest
 
 from ariacluster.domain.errors import Conflict, NotFound
-from ariacluster.domain.task import FileEntry, Result
-from ariacluster_node.files.share_links import ShareLinks
+from ariacluster.domain.member import MachineKind, Member
+from ariacluster.domain.task import Copy, FileEntry, Result, Task
+from ariacluster_node.files.share_links import ShareLinks, node_for_link
 from ariacluster_node.state.commands import Assign, Complete, Remove, Submit
 from tests.support.fakes.site import SPEC, FakeSite
 
@@ -73,3 +74,25 @@ async def test_only_existing_files_are_shared(site: FakeSite) -> None:
     await site.commit(Submit("c" * 16, SPEC))
     with pytest.raises(Conflict, match="not completed"):
         await node.share_links.create(node.task("c" * 16), 0, 60)
+
+
+@pytest.mark.parametrize(
+    ("holders", "offline", "chosen"),
+    [
+        ("nas", "", "nas"),
+        ("laptop nas", "", "nas"),
+        ("laptop nas", "nas", "laptop"),
+        ("laptop", "", "laptop"),
+        ("desktop", "", "pi"),
+        ("desktop", "nas pi", "desktop"),
+        ("nas", "nas pi", "laptop"),
+    ],
+)
+def test_link_from_a_laptop_leads_to_the_node_that_lasts(holders: str, offline: str, chosen: str) -> None:
+    kinds: dict[str, MachineKind] = {"laptop": "laptop", "desktop": "desktop", "pi": "server", "nas": "server"}
+    members = [
+        Member(id=name, name=name, address="", port=1, raft_address="", machine=kind, lost_since=int(name in offline))
+        for name, kind in kinds.items()
+    ]
+    task = Task(id=A, spec=SPEC, seq=1, copies=tuple(Copy(folder=name) for name in holders.split()))
+    assert node_for_link(task, members[0], members).name == chosen
