@@ -300,6 +300,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     data_node: str | None = None
     deliver_to: str | None = None
     deliver_to_name: str | None = None
+    pinned_node_name: str | None = None
+    """`node` for people, with the name of the node instead of its id."""
     copies: Copies | None = None
     locations: list[LocationResource] = []
     damaged: list[LocationResource] = []
@@ -353,6 +355,11 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     def has_lost_files(self) -> bool:
         """Whether the task is completed, but no node has all its files any more."""
         return self.status == "completed" and self.can_retry_copies and not self.locations
+
+    @property
+    def is_out_of_reach(self) -> bool:
+        """Whether the task is completed, but all copies of its files are on nodes or disks that are offline. See `reason`."""
+        return self.status == "completed" and bool(self.locations) and not any(place.online for place in self.locations)
 
     @property
     def is_settled(self) -> bool:

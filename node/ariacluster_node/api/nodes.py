@@ -155,7 +155,7 @@ async def remove_node(request: web.Request) -> web.Response:
     deliver_to = resolve_here(request.query.get("deliver_to"), services.local_node.member)
     await services.heartbeats.refresh()
     removed = await services.node_removal.remove(request.match_info["id"], force=force, deliver_to=deliver_to)
-    return json_response({"message": f"Node {removed.name} ({removed.id}) removed from the cluster"})
+    return json_response({"message": f"Removed {removed.name} from the cluster."})
 
 
 def _sort_key(node: NodeResource) -> str:

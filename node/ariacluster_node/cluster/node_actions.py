@@ -27,7 +27,7 @@ class NodeActions:
             return member
         found = [m for m in members.values() if m.name == name_or_id]
         if not found:
-            raise NotFound("node_error.unknown", node=name_or_id)
+            raise NotFound("node_error.unknown", node=self._replica.state.name_of(name_or_id))
         if len(found) > 1:
             found = [member for member in found if self.is_online(member) == prefer_online] or found
         if len(found) > 1:

@@ -21,6 +21,7 @@ from ariacluster_node.state.file_locations import (
     HAS_FILES,
     NO_ROOM,
     folders_of,
+    folders_with_files,
     senders_of,
     size_of,
     stored_bytes,
@@ -48,7 +49,7 @@ class CopyResources:
             return "file_error.dry_run", {}
         locations = self._locations(task, HAS_FILES)
         damaged = self._locations(task, [CopyState.DAMAGED])
-        unavailable = _unavailable(locations, damaged) if task.result else ""
+        unavailable = self._unavailable(task, locations, damaged) if task.result else ""
         transfers = self._transfers(task, unavailable)
         fields: dict[str, Any] = {
             "locations": locations,
@@ -70,6 +71,19 @@ class CopyResources:
             return "", fields
         kept = next((_reason_of(place) for place in locations if place.kept_files), "")
         return unavailable or self._reason(task, transfers) or kept, fields
+
+    def _unavailable(self, task: Task, locations: list[LocationResource], damaged: list[LocationResource]) -> str:
+        """Say why nobody can get the files now; empty if they are available."""
+        if not locations:
+            return (
+                message("file_error.lost", reason=_reason_of(damaged[0])) if damaged else holder_gone(self._state, task)
+            )
+        if any(place.online for place in locations):
+            return ""
+        first = locations[0]
+        if first.status == CopyState.AWAY:
+            return _reason_of(first)
+        return offline_message(first.node.name, first.offline_reason, first.last_seen)
 
     def _locations(self, task: Task, states: Sequence[CopyState]) -> list[LocationResource]:
         """Return the locations of the copies in these states."""
@@ -175,21 +189,18 @@ class CopyResources:
         return report.copies.get(task.id) if report else None
 
 
+def holder_gone(state: ClusterState, task: Task) -> str:
+    """Return the message that the task's files have left the cluster, with the name of their node if that was removed."""
+    folders = folders_with_files(task)
+    for removed in reversed(state.removed_members.values()):
+        if removed.folder in folders:
+            return message("file_error.holder_removed", node=removed.name)
+    return "file_error.node_removed"
+
+
 def _node_fields(node: NamedId) -> dict[str, str]:
     return {"node_id": node.id, "node_name": node.name, "worker_id": node.id}
 
 
 def _reason_of(copy: LocationResource | TransferResource) -> str:
     return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
-
-
-def _unavailable(locations: list[LocationResource], damaged: list[LocationResource]) -> str:
-    """Say why nobody can get the files now; empty if they are available."""
-    if not locations:
-        return message("file_error.lost", reason=_reason_of(damaged[0])) if damaged else "file_error.node_removed"
-    if any(one.online for one in locations):
-        return ""
-    first = locations[0]
-    if first.status == CopyState.AWAY:
-        return _reason_of(first)
-    return offline_message(first.node.name, first.offline_reason, first.last_seen)

@@ -18,6 +18,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.files.copy_keeper import TASKS_PER_STEP, CopyKeeper
+from ariacluster_node.files.copy_resources import holder_gone
 from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
@@ -218,7 +219,7 @@ class TaskFiles:
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [node for node in nodes if node == me or (not forwarded and self._node_status.is_reachable(node))]
         if not online:
-            raise self._unreachable(nodes[0] if nodes else "")
+            raise self._unreachable(nodes[0]) if nodes else Unavailable(holder_gone(self._replica.state, task))
         return online
 
     def name_at(self, task: Task, node: str, index: int) -> str:

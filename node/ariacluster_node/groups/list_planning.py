@@ -139,7 +139,7 @@ class ListPlanner:
     def _repeated(self, file: KnownFile, entry: Entry, requested: Entry) -> Entry:
         """Count a link that the list has already, and return its next entry."""
         if self.plan.is_suspect and not has_same_route(_request_of(entry), _request_of(requested)):
-            raise InvalidInput("group.anonymous_route", id=self.plan.id, field="options")
+            raise InvalidInput("group.anonymous_route", id=self.plan.id, name=self.plan.spec.out, field="options")
         self.plan.select(entry)
         if entry.is_dropped:
             self.plan.count_new(entry)

@@ -14,7 +14,7 @@ from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, parse_address, quantization_of
 from ariacluster.domain.listing import StoredListing
-from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, name_of, spec_hash
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
@@ -139,7 +139,9 @@ class Groups:
         """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""
         group = self.task_actions.find(task_id)
         if not (group.listing and (group.spec.urls or request.exclude)):
-            raise InvalidInput("group.no_source" if group.listing else "group.no_group", id=group.id, field="id")
+            raise InvalidInput(
+                "group.no_source" if group.listing else "group.no_group", id=group.id, name=name_of(group), field="id"
+            )
         path_patterns.check(GroupSpec(exclude=tuple(request.exclude)))
         spec = self.credentials.decrypt(group.spec)
         with closing(Draft(group.listing, self.clock.now())) as draft:
@@ -219,10 +221,10 @@ class Groups:
         plan.spec = self.credentials.decrypt(self.submissions.patched(known, plan.patch, plan.login))
         # The user may not even know of the group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
-            raise InvalidInput("group.other_route", id=known.id, field="options")
+            raise InvalidInput("group.other_route", id=known.id, name=name_of(known), field="options")
         plan.is_suspect = self.replica.state.lock is not None and self.replica.state.is_unowned(known)
         if plan.is_suspect and not has_same_route(requested, plan.spec):
-            raise InvalidInput("group.anonymous_route", id=known.id, field="options")
+            raise InvalidInput("group.anonymous_route", id=known.id, name=name_of(known), field="options")
         self._absorb_twins(plan, known)
         added = Selection(tuple(request.include), tuple(request.exclude))
         # The patterns of a group that has had all its files must stay, so that a sync still compares those files.

@@ -187,7 +187,7 @@ def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
         return message("attention.advice.outdated", name=name_of(task), problem=task.sync_problem)
     values = {"id": task.id, "name": name_of(task)}
     if trouble is Trouble.NO_TARGET:
-        values["node"] = task.spec.deliver_to or ""
+        values["node"] = state.name_of(task.spec.deliver_to or "")
     if trouble is Trouble.NO_NODE:
         tags = (f"--set-tag {shlex.quote(f'{key}=')}" for key in task.spec.tags)
         values["options"] = " ".join(["--set-node any", *tags])

@@ -358,7 +358,7 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     if not candidates:
         return "waiting.no_nodes"
     if requirements.node is not None and not matching:
-        return message("waiting.pinned", node=requirements.node)
+        return message("waiting.pinned", node=state.name_of(requirements.node))
     if not matching:
         tags = [f"{key}={value}" for key, value in requirements.tags]
         return message("waiting.tags", n=len(tags), tags=tags)

@@ -91,6 +91,7 @@ def task_resource(
         updated_at=to_datetime(task.updated_at),
         not_before=to_datetime(task.spec.not_before) if task.spec.not_before else None,
         data_node=names.get(task.data_node, task.data_node) if task.data_node else None,
+        pinned_node_name=task.spec.node and names.get(task.spec.node, task.spec.node),
         deliver_to_name=task.spec.deliver_to and names.get(task.spec.deliver_to, task.spec.deliver_to),
         file_type=file_type(task),
         source=task.source or None,

@@ -14,7 +14,7 @@ from ariacluster.domain.settings import needs_owner, sensitive_values, settings_
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import delivery_rules, merge_rules, retry
-from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky
+from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky, message_about
 from ariacluster_node.state.commands import (
     Admit,
     Drain,
@@ -212,7 +212,7 @@ def _unregister(state: ClusterState, command: Unregister, at: int) -> Outcome:
     member = state.members.get(command.node)
     removed = RemovedMember.of(member, at) if member else state.removed_members.get(command.node)
     if removed is None or (member is None and command.deliver_to is None):
-        return _no_such_node(command.node)
+        return _no_such_node(state, command.node)
     if member and len(state.members) == 1:
         return Refusal("conflict", message("refused.only_node", node=member.name))
     removed = msgspec.structs.replace(removed, deliver_to=command.deliver_to)
@@ -303,7 +303,7 @@ def _set_node_limits(state: ClusterState, command: SetNodeLimits, _at: int) -> O
 
 def _set_folder(state: ClusterState, command: SetFolder, _at: int) -> Outcome:
     if (known := state.members.get(command.node)) is None:
-        return _no_such_node(command.node)
+        return _no_such_node(state, command.node)
     state.put_member(msgspec.structs.replace(known, folder_marker=command.marker, folder_away=command.away))
     return None
 
@@ -311,7 +311,7 @@ def _set_folder(state: ClusterState, command: SetFolder, _at: int) -> Outcome:
 def _update_member(state: ClusterState, node: str, kind: Kind | None, **fields: Any) -> Outcome:
     known = state.members.get(node)
     if known is None:
-        return _no_such_node(node)
+        return _no_such_node(state, node)
     if (changed := msgspec.structs.replace(known, **fields)) != known:
         state.put_member(changed)
         if kind:
@@ -319,8 +319,8 @@ def _update_member(state: ClusterState, node: str, kind: Kind | None, **fields: 
     return None
 
 
-def _no_such_node(node: str) -> Refusal:
-    return Refusal("not_found", message("refused.no_node", node=node))
+def _no_such_node(state: ClusterState, node: str) -> Refusal:
+    return Refusal("not_found", message("refused.no_node", node=state.name_of(node)))
 
 
 def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
@@ -434,7 +434,7 @@ def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
         return Refusal("invalid_input", message("refused.counters", id=command.imported.id))
     known, task = state.tasks.get(command.imported.id), command.imported
     if command.replaces is not None and command.replaces != merge_rules.task_hash(known):
-        return Refusal("conflict", message("refused.edited", id=task.id))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     state.latest_at = max(state.latest_at, task.updated_at)  # the other cluster had its own time
     if known is None:
         state.put(msgspec.structs.replace(task, seq=state.next_seq))

@@ -24,6 +24,7 @@ from ariacluster.domain.task import (
     Task,
     TaskSpec,
     TaskState,
+    name_of,
     spec_size,
 )
 from ariacluster.messages import message
@@ -532,7 +533,7 @@ class ClusterState:
         transition = TRANSITIONS[name]
         if task.state not in transition.sources:
             allowed = [state for state in TaskState if state in transition.sources]
-            reason = message("refused.state", id=task.id, state=task.state, action=name, allowed=allowed)
+            reason = message_about(task, "refused.state", state=task.state, action=name, allowed=allowed)
             return Refusal("invalid_transition", reason)
         task = msgspec.structs.replace(task, state=transition.target, updated_at=at, hidden=False, **fields)
         self.put(msgspec.structs.replace(task, checkpoint=None) if task.checkpoint and not task.progress_node else task)
@@ -649,3 +650,8 @@ def _count(counts: dict[str, int], key: str, amount: int) -> None:
         counts[key] = left
     else:
         counts.pop(key, None)
+
+
+def message_about(task: Task, code: str, **values: Any) -> str:
+    """Return a message with the task's `name` for people, and its `id` for programs."""
+    return message(code, id=task.id, name=name_of(task), **values)

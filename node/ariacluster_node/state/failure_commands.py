@@ -13,7 +13,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
 from ariacluster_node.state import retry
-from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
 from ariacluster_node.state.duplicates import active_torrent
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, hash_links, origins_of
@@ -105,7 +105,7 @@ def release(state: ClusterState, task: Task, command: Release, at: int) -> Outco
     if not command.only_if_idle:
         return _end_attempt(state, task, command, command.verdict or _judge(state, task, command, at), at)
     if task.state is TaskState.DOWNLOADING:
-        return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
+        return Refusal("invalid_transition", message_about(task, "refused.finished", state=task.state))
     return state.transition(task, "release", at, reason=command.message, not_before=0)
 
 

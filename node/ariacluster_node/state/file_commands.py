@@ -28,7 +28,7 @@ from ariacluster.domain.task import (
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, keepers
-from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
+from ariacluster_node.state.cluster_state import INACTIVE, ClusterState, message_about
 from ariacluster_node.state.commands import (
     CancelCopy,
     Dismiss,
@@ -85,7 +85,7 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     """
     for other in state.duplicates_of(spec):
         if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
-            return Refusal("duplicate", message("refused.duplicate", id=other.id, state=other.state), other.id)
+            return Refusal("duplicate", message_about(other, "refused.duplicate", state=other.state), other.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
         is_reusable = other.result and other.result.file_count == 1 and request_of(other.spec) == request_of(spec)
         if is_reusable and other.validator and copies_with_files(other, folders_of(state.members)):
@@ -440,7 +440,7 @@ def _remove(state: ClusterState, task: Task, command: Remove, _at: int) -> Outco
 
 def _dismiss(state: ClusterState, task: Task, _command: Dismiss, at: int) -> Outcome:
     if task.state not in FINAL or task.seeding:
-        return Refusal("conflict", message("refused.edited", id=task.id))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     if not has_duties(task, at):
         state.drop(task)
     elif not task.hidden:
@@ -450,7 +450,7 @@ def _dismiss(state: ClusterState, task: Task, _command: Dismiss, at: int) -> Out
 
 def _expire(state: ClusterState, task: Task, _command: Expire, at: int) -> Outcome:
     if not state.finished.may_expire(task, state.settings.keep_finished, folders_of(state.members), at):
-        return Refusal("conflict", message("refused.edited", id=task.id))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     state.drop(task)
     return None
 

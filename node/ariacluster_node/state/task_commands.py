@@ -33,7 +33,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, file_commands, keepers
-from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -169,9 +169,9 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
     if refusal := _refuse_assignment(state, command, task):
         return refusal
     if task.assigned_to == command.node:
-        return Refusal("conflict", message("refused.same_node", id=command.task))
+        return Refusal("conflict", message_about(task, "refused.same_node"))
     if command.only_if_idle and task.state is TaskState.DOWNLOADING:
-        return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
+        return Refusal("invalid_transition", message_about(task, "refused.finished", state=task.state))
     if task.state is TaskState.PENDING and state.downloads_left() <= 0:
         return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
     return state.transition(task, "move", at, **_placed(state, task, command))
@@ -184,7 +184,7 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
             message("refused.attempt", id=command.task, attempt=command.attempt, next=task.attempt + 1),
         )
     if command.node not in state.members:
-        return Refusal("not_found", message("refused.no_node", node=command.node))
+        return Refusal("not_found", message("refused.no_node", node=state.name_of(command.node)))
     return None
 
 
@@ -238,7 +238,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if command.files_hash not in (0, file_commands.files_hash(task.spec)) or _has_outgrown(task, command.result):
-        refusal = Refusal("conflict", message("refused.edited", id=task.id))
+        refusal = Refusal("conflict", message_about(task, "refused.edited"))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
     expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
@@ -260,11 +260,11 @@ def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier,
     if not task.outdated_attempt < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if command.files_hash not in (0, file_commands.files_hash(task.spec)):
-        return Refusal("conflict", message("refused.edited", id=task.id))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     if (member := state.members.get(command.node)) is None or not member.may_run(
         task.spec.node, task.spec.tags.items()
     ):
-        return Refusal("conflict", message("refused.wrong_node", id=command.task, node=state.name_of(command.node)))
+        return Refusal("conflict", message_about(task, "refused.wrong_node", node=state.name_of(command.node)))
     task = msgspec.structs.replace(task, node=command.node, reason=message("released.completed", n=command.attempt))
     return file_commands.add_files(state, task, command.result, command.copy, at)
 
@@ -304,7 +304,7 @@ def _stop_seeding(state: ClusterState, task: Task, command: StopSeeding, at: int
     if command.attempt not in (None, task.attempt):
         return state.stale_attempt(task, command.attempt)
     if not task.seeding:
-        return Refusal("invalid_transition", message("refused.not_seeding", id=task.id))
+        return Refusal("invalid_transition", message_about(task, "refused.not_seeding"))
     return _set_seeding(state, msgspec.structs.replace(task, reason=command.reason or task.reason), Seeding.NONE, at)
 
 
@@ -329,10 +329,10 @@ def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outco
 def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
     if command.spec is not None:
         if spec_hash(task.spec) != command.expected_hash:
-            return Refusal("conflict", message("refused.edited", id=command.task))
+            return Refusal("conflict", message_about(task, "refused.edited"))
         due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
         if task.result is not None:
-            return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
+            return Refusal("invalid_transition", message_about(task, "refused.not_editable", state=task.state))
         return state.transition(
             task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
         )
@@ -356,7 +356,7 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
 
 def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
     if command.expected_hash not in (0, spec_hash(task.spec)) or task.listing:
-        return Refusal("conflict", message("refused.edited", id=command.task))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     spec = credential_detection.with_links(task.spec, command.urls, drops_secrets=command.drops_secrets)
     spec = msgspec.structs.replace(spec, document=None)
     if command.headers is not None:
@@ -439,7 +439,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     has_ended = task.state in FINAL or task.result is not None
     # A group can change in any state, because a retry or a sync may run it again.
     if has_ended and not (task.listing or _may_edit_finished(task, new)):
-        return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
+        return Refusal("invalid_transition", message_about(task, "refused.not_editable", state=task.state))
     if old == new:
         return None
     has_same_links = _is_same_group(old, new) if old.group else old.urls == new.urls
@@ -448,7 +448,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         or not has_same_links
         or task.listing != (new.group and new.group.listing)
     ):
-        return Refusal("conflict", message("refused.edited", id=command.task))
+        return Refusal("conflict", message_about(task, "refused.edited"))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
     task = _without_sync_problem(task)
@@ -502,7 +502,7 @@ def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
 
 def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:
     if task.state in FINAL or task.result:
-        return Refusal("invalid_transition", message("refused.not_queued", id=command.task, state=task.state))
+        return Refusal("invalid_transition", message_about(task, "refused.not_queued", state=task.state))
     position = max(-MAX_POSITION, min(command.position, MAX_POSITION))
     if position != task.queue_position:
         state.put(msgspec.structs.replace(task, queue_position=position))

@@ -17,6 +17,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_placement import folder_to_leave
+from ariacluster_node.files.copy_resources import holder_gone
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
@@ -137,7 +138,7 @@ class TaskActions:
             raise Conflict("file_error.dry_run")
         folders = folders_of(self._replica.state.members)
         if task.result and not any(copy.folder in folders for copy in task.copies):
-            raise Conflict("file_error.node_removed")
+            raise Conflict(holder_gone(self._replica.state, task))
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
         return self.show(task.id)
 
@@ -156,7 +157,7 @@ class TaskActions:
         def command() -> Retry:
             current = self.find(task.id)
             if not can_keep(current):
-                raise InvalidTransition("refused.no_page", id=task.id)
+                raise InvalidTransition("refused.no_page", id=task.id, name=name_of(task))
             spec = msgspec.structs.replace(current.spec, options=keeping_page(current.spec.options))
             return Retry(task.id, spec, spec_hash(current.spec), KEEP_DELAY_MS)
 
@@ -172,21 +173,25 @@ class TaskActions:
     async def remove(self, task_id: str, *, data: bool = False) -> str:
         """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
         task = self.find(task_id)
+        shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
         folders = folders_of(self._replica.state.members)
         spared = spared_keepers(self._replica, task, folders)
         await self._replica.change(Remove(task.id, data))
         if data and spared:
-            return to_text(message("standalone.deleted_here", id=task.id, nodes=spared))
-        if not (data and (task.result or sizes)):
-            return f"Task {task.id} removed"
+            return to_text(message("standalone.deleted_here", id=task.id, name=name_of(task), nodes=spared))
+        sentences = [f"Removed {shown.name} from the list."]
+        if task.data_node and not task.listing:
+            sentences.append("Its partial download is deleted.")
+        places = [f"{place.node.name}:{place.path}" for place in shown.locations or shown.partial]
+        if places and not data and (task.result or task.attempt):
+            files = "files" if task.result else "finished files"
+            sentences.append(f"Its {files} stay at {', '.join(places)}")  # A period would be copied with the path.
         bound = "" if task.result else "up to "
-        sentences = [
-            f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])})"
-            + ("." if self._reachable(node.id) else " as soon as it is back.")
-            for node in (folders[folder].node_for(task) for folder in sizes if folder in folders)
-        ]
-        return " ".join([f"Task {task.id} removed.", *sentences])
+        for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
+            when = "" if self._reachable(node.id) else " as soon as it is back"
+            sentences.append(f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])}){when}.")
+        return " ".join(sentences)
 
     async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
         """Return the bytes that deleting these tasks frees at most in each download folder."""

@@ -15,6 +15,7 @@ from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.scheduler.attention import RETRY_HELPS, advice_for
+from ariacluster_node.state.cluster_state import message_about
 from ariacluster_node.state.commands import Command, Remove
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
@@ -87,10 +88,10 @@ class BulkActions:
             group for group in groups if selector.fits_in_part(self._replica.state.tasks[group], deletes_files=deletes)
         }
         found, refused_count = [one for one in found if one not in spared], len(spared)
-        refused = [
-            BatchItem(id=one, problem=problem_of(Conflict("group.partial_match", id=one)))
-            for one in sorted(spared)[:MAX_REPORTED]
-        ]
+        refused = []
+        for group in sorted(spared)[:MAX_REPORTED]:
+            reason = message_about(self._replica.state.tasks[group], "group.partial_match")
+            refused.append(BatchItem(id=group, problem=problem_of(Conflict(reason))))
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
         freed_bytes = (await self._task_actions.stored_sizes(found)).total() if deletes else 0
         if request.dry_run:

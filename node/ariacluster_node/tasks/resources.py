@@ -96,7 +96,7 @@ class TaskResources:
         if trouble := self._attention.trouble_of(task, self._judge):
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
-            reason = message("file_error.no_target", node=task.spec.deliver_to)
+            reason = message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
         if trouble is Trouble.OUTDATED:
             reason = task.sync_problem
         reason = reason or self._reason(task, progress)

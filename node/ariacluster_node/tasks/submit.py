@@ -42,6 +42,7 @@ from ariacluster.domain.task import (
     SyncSchedule,
     Task,
     TaskSpec,
+    name_of,
     spec_hash,
     spec_size,
 )
@@ -450,7 +451,7 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
 def refuse_group(task: Task) -> None:
     """Raise `InvalidTransition` for a group, because the action is about a single link."""
     if task.listing:
-        raise InvalidTransition("group.is_group", id=task.id)
+        raise InvalidTransition("group.is_group", id=task.id, name=name_of(task))
 
 
 def patched_schedule(spec: TaskSpec, patch: TaskPatch) -> SyncSchedule | None:

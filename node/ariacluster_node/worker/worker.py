@@ -448,7 +448,7 @@ class Worker:
         tags = task.spec.tags.items() - self._me.tags.items()
         if tags:
             return message("released.tags", node=self._me.name, tags=sorted(f"{key}={value}" for key, value in tags))
-        return message("released.pinned", node=task.spec.node)
+        return message("released.pinned", node=self._replica.state.name_of(task.spec.node or ""))
 
 
 def _failed_by_node(download: Download) -> bool:

@@ -102,7 +102,7 @@ async def test_task_lifecycle(node: Node) -> None:
     assert (await node.post(f"{path}/retry"))[1]["status"] == "pending"
     assert (await node.post(f"{path}/explode"))[0] == 404
     assert (await node.get(f"/tasks/{task['id'][:8]}"))[1]["id"] == task["id"]
-    assert (await node.call("DELETE", path))[1] == {"message": f"Task {task['id']} removed"}
+    assert (await node.call("DELETE", path))[1]["message"].startswith(f"Removed {task['name']} from the list.")
     assert (await node.get(path))[0] == 404
 
 

@@ -94,7 +94,7 @@ async def test_files_of_lost_node_are_replaced_and_deleted_when_it_returns(tmp_p
         await stored_on(task, second, third)
         assert (await third.call("DELETE", f"/tasks/{task['id']}?data=true"))[0] == 200
         assert (await third.call("DELETE", f"/nodes/{first.name}"))[0] == 200
-        assert (await third.get(f"/tasks/{alone['id']}"))[1]["reason_code"] == "file_error.node_removed"
+        assert (await third.get(f"/tasks/{alone['id']}"))[1]["reason_code"] == "file_error.holder_removed"
         assert (await third.post(f"/tasks/{alone['id']}/retry"))[0] == 200
         await until(
             lambda: any((node.downloads / "alone").exists() for node in (second, third)), "the file is back", timeout=30

@@ -186,7 +186,7 @@ async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
         status, body = await others[1].call("DELETE", f"/tasks/{tasks[0]}?data=true")
         assert (status, body["message"]) == (
             200,
-            f"Task {tasks[0]} removed. {holder.name} deletes its files (1.05 MB) as soon as it is back.",
+            f"Removed a.iso from the list. {holder.name} deletes its files (1.05 MB) as soon as it is back.",
         )
         assert (folder / "isos" / "a.iso").exists()
         await holder.start()

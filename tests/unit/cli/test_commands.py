@@ -119,17 +119,17 @@ async def test_node_commands_show_nodes(site: ServedSite, run: Run) -> None:
 
 
 async def test_rm_removes_a_node(site: ServedSite, run: Run) -> None:
-    pi = (await site.add("pi")).me.id
+    await site.add("pi")
     await add_offline(site, "nas", "old")
     await site.commit(*(MarkLost(site.nodes[name].me.id, 1) for name in ("nas", "old")))
     refused = await run("node", "rm", "pi")
     assert refused.code == 1 and "pi is online." in refused.err
     async with site.changing_voters():
-        assert (await run("node", "rm", "pi", "--force")).out == f"Node pi ({pi}) removed from the cluster\n"
+        assert (await run("node", "rm", "pi", "--force")).out == "Removed pi from the cluster.\n"
         assert (await run("node", "rm", "nas")).code == 0
         old = site.nodes["old"].me.id
         done = await run("node", "rm", old, "-o", "json")
-    assert msgspec.json.decode(done.out) == {"id": old, "message": f"Node old ({old}) removed from the cluster"}
+    assert msgspec.json.decode(done.out) == {"id": old, "message": "Removed old from the cluster."}
     assert [left.name for left in site.leader().cluster_status.nodes()] == ["alpha"]
     assert (await run("node", "rm", "nobody")).code == 1
 

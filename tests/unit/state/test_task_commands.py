@@ -12,6 +12,7 @@ from ariacluster.domain.task import (
     Task,
     TaskSpec,
     TaskState,
+    name_of,
     spec_hash,
     spec_size,
 )
@@ -187,7 +188,7 @@ def test_move_is_the_next_attempt_elsewhere() -> None:
 def test_move_to_the_same_node_is_refused() -> None:
     life = Life(*STARTED)
     refusal = life.commit(moved(2, "a", fetch=True))
-    assert refusal == Refusal("conflict", message("refused.same_node", id="t"))
+    assert refusal == Refusal("conflict", message("refused.same_node", id="t", name=name_of(life.state.tasks["t"])))
     assert life.commit(Pause("t"), Resume("t"), moved(2, "a")) is None, "it was there, but is not now"
 
 

@@ -110,7 +110,7 @@ async def test_progress_of_a_hand_off_refers_to_the_whole_file(
 ) -> None:
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
-        await site.commit(SetFileInfo(A, 2, 200))
+        await site.commit(SetFileInfo(A, 200))
         await until(lambda: target.task(A).size == 200)
         assert target.worker.progress()[A].total == 200
 

@@ -256,7 +256,7 @@ class TaskDialogs(TaskActions):
 
         priorities = _priorities()
         names = {node.id: node.name for node in self._layout.store.nodes.values()}
-        pinned = names.get(task.node or "", task.node or "")
+        pinned = task.pinned_node_name or ""
         nodes = {name: name for name in sorted(names.values()) if name != pinned} | {task.node or "": pinned}
         is_torrent = task.info_hash or task.url.endswith(".torrent")
         tags, tags_help = format_tags(task.tags), t("task.edit.tags_help")
@@ -291,7 +291,7 @@ class TaskDialogs(TaskActions):
         copies = str(task.copies or "")
         nodes = {node: name for node, name in sorted(names.items(), key=lambda one: one[1]) if name != target}
         everywhere = {"all": t("task.delivery.all")}
-        targets = nodes | {target: names.get(target, target), "": t("task.delivery.none")} | everywhere
+        targets = nodes | {target: task.deliver_to_name or target, "": t("task.delivery.none")} | everywhere
         numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere
         fields = [
             select_field("deliver_to", t("task.deliver_to"), target, targets),
