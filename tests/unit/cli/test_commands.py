@@ -558,19 +558,17 @@ async def test_completed_task_shows_where_its_files_are(site: ServedSite, run: R
 
 
 async def test_actions_continue_after_an_error(site: ServedSite, run: Run) -> None:
-    *_, three = await site.put("pending", "pending", "completed")
+    await site.put("pending", "pending", "completed")
     ran = await run("pause", "00000001", "00000003", "00000002")
     assert ran.code == 1
     assert [line.split()[1] for line in ran.out.splitlines()] == ["paused", "paused"]
-    assert (
-        ran.err == f"error: 00000003: Download {three} is completed; pause requires pending, queued or downloading.\n"
-    )
+    assert ran.err == "error: 00000003: file-3.bin is completed; pause requires pending, queued or downloading.\n"
     assert (await run("resume", "00000001")).code == 0
     assert (await run("cancel", "00000001")).code == 0
     retried = await run("retry", "00000001", "-o", "json")
     assert [task.status for task in msgspec.json.decode(retried.out, type=list[TaskResource])] == ["pending"]
     removed = await run("rm", "00000001")
-    assert removed.code == 0 and "removed" in removed.out
+    assert (removed.code, removed.out) == (0, "Removed file-1.bin from the list.\n")
     assert len(site.tasks()) == 2
 
 

@@ -94,5 +94,7 @@ def test_link_from_a_laptop_leads_to_the_node_that_lasts(holders: str, offline: 
         Member(id=name, name=name, address="", port=1, raft_address="", machine=kind, lost_since=int(name in offline))
         for name, kind in kinds.items()
     ]
-    task = Task(id=A, spec=SPEC, seq=1, copies=tuple(Copy(folder=name) for name in holders.split()))
+    task = Task(
+        id=A, spec=SPEC, seq=1, created_at=0, updated_at=0, copies=tuple(Copy(folder=name) for name in holders.split())
+    )
     assert node_for_link(task, members[0], members).name == chosen

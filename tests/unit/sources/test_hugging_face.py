@@ -117,7 +117,7 @@ def test_quantization_is_no_part_of_the_address(link: str) -> None:
     ("link", "stored"),
     [
         ("https://huggingface.co/o/m/blob/main/a%20b", "https://huggingface.co/o/m/resolve/main/a%20b"),
-        ("hf.co/datasets/o/m/resolve/v1/a", "https://huggingface.co/datasets/o/m/resolve/v1/a"),
+        ("hf.co/datasets/o/m/resolve/v1/a", "https://hf.co/datasets/o/m/resolve/v1/a"),
         ("https://hf.co/o/m/resolve/main/a?download=true", "https://hf.co/o/m/resolve/main/a?download=true"),
         ("https://git.example/o/m/blob/main/a", "https://git.example/o/m/blob/main/a"),
     ],

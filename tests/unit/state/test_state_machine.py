@@ -242,7 +242,7 @@ def test_assignment_needs_a_member_and_the_next_attempt_number(kind: type[Assign
 def test_refusal_lists_the_valid_actions() -> None:
     [outcome] = Played().commit(Resume("t")).outcomes
     assert isinstance(outcome, Refusal)
-    assert (outcome.code, to_text(outcome.detail)) == (ILLEGAL, "Download t is pending; resume requires paused.")
+    assert (outcome.code, to_text(outcome.detail)) == (ILLEGAL, "f is pending; resume requires paused.")
     [outcome] = Played(*WAYS[TaskState.COMPLETED]).commit(Cancel("t")).outcomes
     assert isinstance(outcome, Refusal)
     assert to_text(outcome.detail).endswith("cancel requires pending, queued, downloading, delivering or paused.")

@@ -19,6 +19,7 @@ from ariacluster_node.state.commands import (
     SetNodeLimits,
     Start,
     Submit,
+    Unregister,
     UpdateSettings,
 )
 from ariacluster_node.system.status_report import Progress, StatusReport
@@ -84,11 +85,33 @@ async def test_actions_change_state(site: FakeSite, node: SiteNode) -> None:
 
 async def test_removed_task_is_gone(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC))
-    assert A in await node.task_actions.remove(A[:6])
+    assert await node.task_actions.remove(A[:6]) == "Removed file.bin from the list."
     with pytest.raises(TaskNotFound):
         node.task_actions.show(A)
     with pytest.raises(TaskNotFound):
         await node.task_actions.remove(A)
+
+
+async def test_removal_says_what_becomes_of_the_files(site: FakeSite, node: SiteNode) -> None:
+    result = Result(total_bytes=7, file_count=1, files=(FileEntry("holiday.mkv", 7),))
+    await site.commit(
+        *(command for task in (A, B) for command in (Submit(task, SPEC), Assign(task, 1, node.me.id, "")))
+    )
+    await site.commit(Complete(A, 1, result), Start(B, 1))
+    [place] = node.task_actions.show(A).locations
+    stays = f"Its files stay at {node.me.name}:{place.path}"
+    assert await node.task_actions.remove(A) == f"Removed holiday.mkv from the list. {stays}"
+    assert await node.task_actions.remove(B) == "Removed file.bin from the list. Its partial download is deleted."
+
+
+async def test_removed_node_keeps_its_name(site: FakeSite) -> None:
+    node, gone = site.nodes["a"], site.nodes["b"].me.id
+    await site.commit(Submit(A, TaskSpec(urls=(URL,), node=gone)), Submit(B, TaskSpec(urls=(URL,), deliver_to=gone)))
+    result = Result(total_bytes=7, file_count=1, files=(FileEntry("f", 7),))
+    await site.commit(Submit(C, SPEC), Assign(C, 1, gone, ""), Complete(C, 1, result), Unregister(gone))
+    tasks = [node.task_actions.show(task) for task in (A, B, C)]
+    assert [task.reason_values["node"] for task in tasks] == ["b"] * 3
+    assert (tasks[0].pinned_node_name, tasks[1].deliver_to_name, tasks[2].node_name) == ("b",) * 3
 
 
 async def test_unique_id_prefix_finds_task(site: FakeSite, node: SiteNode) -> None:

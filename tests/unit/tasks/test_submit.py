@@ -42,7 +42,7 @@ def row(node: SiteNode, task_id: str | None) -> Task:
 @pytest.mark.parametrize("other", ["HTTP://origin:80/./file.bin#x", "http://me:secret@Origin/file.bin"])
 async def test_duplicate_is_refused_with_task_id(node: SiteNode, other: str) -> None:
     first = await node.submissions.submit(TaskCreate(url=URL), None)
-    with pytest.raises(Duplicate, match=f"already added this file as download {first}") as caught:
+    with pytest.raises(Duplicate, match=r"already added this file as file\.bin") as caught:
         await node.submissions.submit(TaskCreate(urls=["http://elsewhere/f", other]), None)
     assert caught.value.task == first
     assert "secret" not in caught.value.detail

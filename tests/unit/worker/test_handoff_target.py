@@ -20,7 +20,6 @@ from ariacluster_node.state.commands import (
     Fail,
     Move,
     Release,
-    SetFileInfo,
     SetNodeLimits,
     Start,
     Submit,
@@ -103,16 +102,6 @@ async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: 
         assert source.downloader.jobs == {}
         target.downloader.complete(A, 10)
     assert target.task(A).attempt == 2
-
-
-async def test_progress_of_a_hand_off_refers_to_the_whole_file(
-    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    source, target, _ = await site.up("abc")
-    async with half_way(site, peers, source, target, monkeypatch):
-        await site.commit(SetFileInfo(A, 200))
-        await until(lambda: target.task(A).size == 200)
-        assert target.worker.progress()[A].total == 200
 
 
 @pytest.mark.parametrize("is_fast", [False, True])
@@ -205,7 +194,9 @@ async def test_transfer_continues_when_source_returns(
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
         shown = target.worker.progress()[A]
-        assert (shown.attempt, shown.total, shown.active) == (2, 100 + len(CONTROL), True)
+        assert (shown.attempt, shown.total, shown.active) == (2, 200, True), (
+            "the size of the whole file, not of its part"
+        )
         assert 0 < shown.completed < 100
         assert shown.speed > 0
         peers.unreachable.clear()
