@@ -32,9 +32,9 @@ its source is at https://github.com/aria2/aria2. If you distribute this image, y
 ENV PATH=/opt/ariacluster/bin:$PATH USER=aria HOME=/data ARIACLUSTER_DATA=/data/node ARIACLUSTER_DIR=/downloads
 USER aria
 VOLUME ["/data", "/downloads"]
-# RPC, API, Raft, web app, API over HTTPS.
+# RPC, API, other nodes, web app, API over HTTPS.
 EXPOSE 6800 8000 8001 8080 8443
-# Liveness, not readiness: a node that waits for a majority must not be restarted.
+# Liveness, not readiness: a node that waits for other nodes must not be restarted.
 HEALTHCHECK --interval=15s --timeout=5s --start-period=30s CMD ["python", "-Ic", "import os, urllib.request as web; \
     web.urlopen('http://127.0.0.1:' + os.environ.get('ARIACLUSTER_PORT', '8000') + '/livez', timeout=4)"]
 ENTRYPOINT ["tini", "--", "ariacluster"]

@@ -49,6 +49,6 @@ nav:
       - api.md
       - cluster-settings.md
       - node-settings.md
-      - task-states.md
+      - download-states.md
       - aria2-options.md
       - benchmarks.md

@@ -66,7 +66,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         str, describe("Address to listen on. :: means all; with 127.0.0.1 only this machine can connect.")
     ] = "::"
     port: Annotated[Port, describe(f"Port of the API. Default (0): {DEFAULT_PORT}, or the next free port.")] = 0
-    peer_port: Annotated[Port, describe("Port for Raft, between the nodes. Default (0): API port + 1.")] = 0
+    peer_port: Annotated[Port, describe("Port on which the nodes talk to each other. Default (0): API port + 1.")] = 0
     ui: Annotated[bool, describe("Serve the web app.")] = True
     ui_port: Annotated[
         Port, describe(f"Port of the web app. Default (0): {DEFAULT_UI_PORT}, or the next free port.")
@@ -81,7 +81,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         str, describe("Certificate chain (PEM) for HTTPS: the web app uses it, and the API gets a second port.")
     ] = ""
     tls_key: Annotated[
-        str, describe("Private key (PEM) of that certificate. Both are loaded again when they change.")
+        str, describe("Private key (PEM) of the certificate for HTTPS. Both are loaded again when they change.")
     ] = ""
     tls_port: Annotated[
         Port, describe(f"Port of the API and RPC over HTTPS. Default (0): {DEFAULT_TLS_PORT}, or the next free port.")
@@ -142,7 +142,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     forget_after: Annotated[
         float,
         msgspec.Meta(ge=60, le=MAX_FORGET_AFTER_S),
-        describe("Remove an offline node from the cluster after this many seconds, if the others keep a majority."),
+        describe("Remove an offline node from the cluster after this many seconds, if enough others are online."),
     ] = DEFAULT_FORGET_AFTER_S
     node_timeout: Annotated[
         float, msgspec.Meta(ge=2, le=86400), describe("Move downloads off an offline node after this many seconds.")
@@ -164,11 +164,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     on_arrival: Annotated[
         str,
         describe(
-            "Shell command to run when a download or a whole group has arrived on this node. It gets $DOWNLOAD_PATH."
+            "Shell command to run when a download or a whole folder has arrived on this node. It gets $DOWNLOAD_PATH."
         ),
     ] = ""
     on_arrival_timeout: Annotated[
-        int, msgspec.Meta(ge=1, le=604_800), describe("Kill that command after this many seconds.")
+        int, msgspec.Meta(ge=1, le=604_800), describe("Kill the command of on_arrival after this many seconds.")
     ] = 600
     hf_cache: Annotated[
         str,
@@ -344,9 +344,9 @@ def _read_secrets(given: Mapping[str, Given]) -> dict[str, Given]:
 def _find_error(settings: Settings, file: Path) -> tuple[str, str] | None:
     """Check what the types don't. Return the first invalid setting and the reason."""
     if settings.consensus_port > 65535:
-        return "peer_port", "The port for Raft (peer_port, or port + 1) must be between 1 and 65535."
+        return "peer_port", "The port between the nodes (peer_port, or port + 1) must be between 1 and 65535."
     if settings.consensus_port == (settings.port or DEFAULT_PORT):
-        return "peer_port", "The API and Raft need different ports. Change port or peer_port."
+        return "peer_port", "The API needs another port than the one between the nodes. Change port or peer_port."
     if not re.fullmatch(r"[\w.-]{1,63}", settings.cluster):
         return "cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores."
     if reason := _unsafe_download_folder(settings, file):

@@ -70,7 +70,7 @@ def status_document(status: StatusResource, nodes: Sequence[NodeResource]) -> St
 
 def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the cluster, its nodes and the number of tasks."""
-    lines = [*header_lines(status, nodes, width), *mode_lines(status, width), Text()]
+    lines = [*header_lines(status, nodes, width), *mode_lines(status, nodes, width), Text()]
     rows = [[_leader_mark(n), Cell(n.name, "bold"), node_state(n.shown_status), _slots(n), *_load(n)] for n in nodes]
     lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
     lines.extend(drain_lines(nodes, width))
@@ -176,18 +176,18 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
     return phrases
 
 
-def mode_lines(status: StatusResource, width: int) -> list[Text]:
+def mode_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return who can use the cluster, and its id."""
     if not status.cluster.id:  # it depends on the cluster that this node joins
         return []
-    is_open = status.cluster.mode == "open"
-    text = (
-        "open: anyone on this network can use and join this cluster"
-        if is_open
-        else "locked: it needs a password, a token or an invitation"
-    )
     if status.cluster.private:
-        text = "private: only this machine and the members can use this node"
+        text = "private: only this machine and the other nodes can use this node"
+    elif status.cluster.mode != "open":
+        text = "locked: it needs a password, a token or an invitation"
+    elif nodes and all(node.address.startswith(("127.", "::1")) for node in nodes):
+        text = "open: only programs on the same machine can reach this cluster"
+    else:
+        text = "open: anyone on this network can use and join this cluster"
     return flow([Text(text, style="dim"), Text(f"id {plain(status.cluster.id)}", style="dim")], width, indent=2)
 
 

@@ -57,7 +57,7 @@ class NotFound(AriaClusterError):
 
 
 class TaskNotFound(NotFound):
-    code, title = "task_not_found", "There is no such task"
+    code, title = "task_not_found", "There is no such download"
 
 
 class MethodNotAllowed(AriaClusterError):
@@ -81,29 +81,29 @@ class Conflict(AriaClusterError):
 
 
 class InvalidTransition(Conflict):
-    code, title = "invalid_transition", "The task is not in a state that allows this"
+    code, title = "invalid_transition", "The download is not in a state that allows this"
 
 
 class StaleAttempt(Conflict):
-    code, title = "stale_attempt", "A newer attempt has taken over the task"
+    code, title = "stale_attempt", "A newer attempt has taken over the download"
 
 
 class TaskExists(Conflict):
-    code, title = "task_exists", "A different task has this id"
+    code, title = "task_exists", "A different download has this id"
 
 
 class Duplicate(Conflict):
     """`task`: the existing task that downloads the same file."""
 
-    code, title = "duplicate", "Another task downloads the same file"
+    code, title = "duplicate", "Another download has the same file"
 
 
 class TooManyTasks(Conflict):
-    code, title = "too_many_tasks", "The cluster has its maximum of tasks"
+    code, title = "too_many_tasks", "The cluster has its maximum of downloads"
 
 
 class TaskRemoved(Conflict):
-    code, title = "task_removed", "A task with this id was removed"
+    code, title = "task_removed", "A download with this id was removed"
 
 
 class NotEnoughSpace(Conflict):
@@ -139,11 +139,11 @@ class UnsupportedCommand(Conflict):
 
 
 class NoLeader(Unavailable):
-    code, title = "no_leader", "The cluster has no leader right now"
+    code, title = "no_leader", "The cluster takes no changes right now"
 
 
 class NoQuorum(NoLeader):
-    code, title = "no_quorum", "A majority of the voting nodes is unreachable"
+    code, title = "no_quorum", "Too few nodes are online"
 
 
 class Overloaded(Unavailable):

@@ -7,10 +7,12 @@ derived from it.
 from collections.abc import Collection
 from enum import StrEnum
 from hashlib import blake2b
-from typing import Annotated, Literal, NamedTuple, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NamedTuple, get_origin, get_type_hints
 
 import msgspec
 
+from ariacluster import units
+from ariacluster.domain.event_kinds import shown_kind
 from ariacluster.domain.member import DEFAULT_SLOTS, Member
 
 MIN_FREE = 1_000_000_000
@@ -67,43 +69,60 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     configuration."""
 
     strategy: Annotated[
-        Strategy, Setting(f"how a node is chosen: {', '.join(strategy.value for strategy in Strategy)}", "text")
+        Strategy,
+        Setting(f"how the node for a download is chosen: {', '.join(strategy.value for strategy in Strategy)}", "text"),
     ] = Strategy.LEAST_LOADED
     speed_limit: Annotated[int, Setting("download speed of all nodes together; 0: unlimited", "speed")] = 0
-    slow_speed_limit: Annotated[int, Setting("the same in slow mode", "speed", least=1_000)] = 1_000_000
+    slow_speed_limit: Annotated[
+        int, Setting("download speed of all nodes together in slow mode", "speed", least=1_000)
+    ] = 1_000_000
     slow_mode: Annotated[
-        SlowMode, Setting("auto (on during slow_hours), or on or off until slow_hours next begin or end", "text")
+        SlowMode,
+        Setting(
+            "whether slow_speed_limit applies: auto (during slow_hours), or on or off until those next begin or end",
+            "text",
+        ),
     ] = SlowMode.AUTO
     slow_hours: Annotated[str, Setting("when slow mode is on: mon-fri 08:00-17:00, sat 10:00-12:00", "text")] = ""
     upload_limit: Annotated[int, Setting("upload speed of all nodes together; 0: unlimited", "speed")] = 0
     data_cap: Annotated[
-        str, Setting("bytes per month; NAME=SIZE for the nodes with the tag uplink=NAME: 1TB, lte=20GB", "text")
+        str,
+        Setting("data to download per month; NAME=SIZE for the nodes with the tag uplink=NAME: 1TB, lte=20GB", "text"),
     ] = ""
     data_cap_day: Annotated[int, Setting("day of the month on which data caps reset", least=1, most=28)] = 1
     relay: Annotated[
         bool, Setting("idle nodes with another uplink tag fetch parts of running downloads: on or off", "switch")
     ] = True
     time_zone: Annotated[
-        str, Setting("for slow_hours, data caps and statistics, such as Europe/Berlin; empty: each node's own", "text")
+        str,
+        Setting(
+            "time zone for slow_hours, data caps and statistics, such as Europe/Berlin; empty: each node's own", "text"
+        ),
     ] = ""
     notify: Annotated[
         str, Setting("where to send notifications: https://, ntfy:// or mailto:// URLs", "text", is_sensitive=True)
     ] = ""
-    notify_on: Annotated[str, Setting("kinds of events that are sent", "text", is_sensitive=True)] = (
+    notify_on: Annotated[str, Setting("kinds of events that cause a notification", "text", is_sensitive=True)] = (
         "task_completed,task_failed,node_lost"
     )
     origin_connections: Annotated[
-        int, Setting("connections of all nodes to one server; 0: unlimited", most=1_000_000)
+        int, Setting("connections of all nodes to each server; 0: unlimited", most=1_000_000)
     ] = 0
     origin_limits: Annotated[
-        dict[str, int], Setting("the same for one server: origin_limits.HOST=N; 0: unlimited", "limits", most=1_000_000)
+        dict[str, int],
+        Setting(
+            "connections of all nodes to a certain server: origin_limits.HOST=N; 0: unlimited", "limits", most=1_000_000
+        ),
     ] = {}
     min_free: Annotated[int, Setting("minimum free disk space on each node", "size")] = MIN_FREE
-    max_attempts: Annotated[int, Setting("attempts per task, unless the task sets its own", least=1, most=100)] = 5
+    max_attempts: Annotated[int, Setting("attempts per download, unless it sets its own", least=1, most=100)] = 5
     retry_delay: Annotated[
-        float, Setting("delay before the second attempt; doubles for each further one", "duration", most=DAY_S)
+        float,
+        Setting("delay before the second attempt of a download; doubles for each further one", "duration", most=DAY_S),
     ] = 2.0
-    max_retry_delay: Annotated[float, Setting("maximum delay between two attempts", "duration", most=DAY_S)] = 300.0
+    max_retry_delay: Annotated[
+        float, Setting("maximum delay between two attempts of a download", "duration", most=DAY_S)
+    ] = 300.0
     stall_timeout: Annotated[
         float,
         Setting(
@@ -112,7 +131,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     ] = 180.0
     node_timeout: Annotated[
         float | None,
-        Setting("tasks of an offline node move to other nodes after this time", "duration", least=2, most=DAY_S),
+        Setting("downloads of an offline node move to other nodes after this time", "duration", least=2, most=DAY_S),
     ] = None
     forget_after: Annotated[
         float | None,
@@ -131,7 +150,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     deliver_to: Annotated[
         str | None,
         Setting(
-            "where finished files should end up, unless the task sets its own: a node, KEY=VALUE for a tag, or all",
+            "where to save finished files, unless the download sets its own: a node, KEY=VALUE for a tag, or all",
             "text",
             is_sensitive=True,
         ),
@@ -139,7 +158,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     delivery_rules: Annotated[
         str,
         Setting(
-            "the same, or a number of copies, for tasks with a tag: kind=film: nas, kind=backup: 2",
+            "where to save downloads with a certain tag, or how many copies to keep: kind=film: nas, kind=backup: 2",
             "text",
             is_sensitive=True,
         ),
@@ -223,6 +242,28 @@ SETTINGS: dict[str, Setting] = {
     if get_origin(hint) is Annotated
 }
 """The settings that users change by name."""
+
+SECRET_SETTINGS = ("notify", "hf_token")
+"""They are stored encrypted, and no event tells their values."""
+
+
+def setting_text(name: str, value: Any) -> str:
+    """Return the value of a setting as users write it."""
+    kind = SETTINGS[name].kind
+    if value is None:
+        return ""
+    if name == "notify_on":
+        return ",".join(map(shown_kind, value.split(",")))
+    if kind == "size":
+        return units.exact_size(value)
+    if kind == "speed" and value:
+        return f"{units.exact_size(value)}/s"
+    if kind == "duration":
+        return units.exact_duration(value)
+    if kind == "switch":
+        return "on" if value else "off"
+    return str(value)
+
 
 RPC_OPTION = "rpc_options."
 """The prefix of an aria2 option in `sensitive_values`. Each counts as a setting, because clients set them one by one."""

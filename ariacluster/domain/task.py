@@ -126,7 +126,7 @@ TRANSITIONS: dict[str, Transition] = {
     "release": Transition(
         frozenset({Q, D}),
         P,
-        "the node is offline, the attempt failed and will be retried, or it makes no progress while other tasks wait",
+        "the node is offline, the attempt failed and will be retried, or it makes no progress while other downloads wait",
     ),
     "complete": Transition(
         frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}),
@@ -136,13 +136,15 @@ TRANSITIONS: dict[str, Transition] = {
     "deliver": Transition(
         frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}),
         TaskState.DELIVERING,
-        "the same, but `deliver_to` names another node",
+        "the files are complete, but `deliver_to` names another node",
     ),
     "arrive": Transition(
         frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that `deliver_to` names"
     ),
     "fail": Transition(frozenset({Q, D}), TaskState.FAILED, "another attempt would not help"),
-    "reject": Transition(frozenset({P, Q, D, TaskState.PAUSED}), TaskState.FAILED, "another task has the same torrent"),
+    "reject": Transition(
+        frozenset({P, Q, D, TaskState.PAUSED}), TaskState.FAILED, "another download has the same torrent"
+    ),
     "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it, or `pause-metadata` did"),
     "resume": Transition(frozenset({TaskState.PAUSED}), P, "a user resumed it"),
     "retry": Transition(frozenset({TaskState.FAILED, TaskState.CANCELED}), P, "a user retried it"),
@@ -152,14 +154,14 @@ TRANSITIONS: dict[str, Transition] = {
     "redownload": Transition(
         DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
     ),
-    "sync": Transition(frozenset(TaskState), P, "a group was synced, or a user asked for it on another node"),
+    "sync": Transition(frozenset(TaskState), P, "a folder was synced, or a user asked for it on another node"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(
         frozenset({P, Q, D, TaskState.DELIVERING, TaskState.PAUSED}), TaskState.CANCELED, "a user canceled it"
     ),
 }
-"""All transitions between task states. `docs/task-states.md` is generated from them."""
+"""All transitions between task states. `docs/download-states.md` is generated from them."""
 
 
 class Priority(IntEnum):

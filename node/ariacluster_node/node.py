@@ -462,7 +462,7 @@ class Node:
         self._log_started()
 
     def _log_started(self) -> None:
-        settings, me, leader = self._settings, self._wiring.local_node.member, self._wiring.local_node.leader()
+        settings, me = self._settings, self._wiring.local_node.member
         if not terminal_messages.is_used(settings):
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=me.api_url, downloads=downloads)
@@ -473,9 +473,9 @@ class Node:
             terminal_messages.start_message(
                 me,
                 settings.cluster,
-                leader.name if leader else "",
                 settings.download_folder,
                 locked=self._wiring.local_node.lock is not None,
+                on_loopback=listens_on_loopback(self._api_sockets[0]),
             )
         )
         self._prints_events = True

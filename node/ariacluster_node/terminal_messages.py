@@ -26,17 +26,18 @@ def is_used(settings: Settings) -> bool:
     return settings.log_format == "auto" and settings.log_level == "info" and sys.stderr.isatty()
 
 
-def start_message(member: Member, cluster: str, leader: str, downloads: Path, *, locked: bool) -> str:
+def start_message(member: Member, cluster: str, downloads: Path, *, locked: bool, on_loopback: bool) -> str:
     """Return what to open and where the files are."""
     web_app = f"  Web app    {member.ui_url}\n" if member.ui_port else ""
-    access = (
-        "The cluster is locked."
-        if locked
-        else "Anyone on this network can use the cluster, until you run `ariacluster cluster lock`."
-    )
+    if locked:
+        access = "The cluster is locked."
+    elif on_loopback:
+        access = "Only this machine can reach this node."
+    else:
+        access = "Anyone on this network can use the cluster, until you run `ariacluster cluster lock`."
     return (
         f"\n{member.name} is ready.\n\n"
-        f"  Cluster    {cluster} (leader: {leader or 'none yet'})\n"
+        f"  Cluster    {cluster}\n"
         f"{web_app}"
         f"  API        {member.api_url}\n"
         f"  Downloads  {downloads}\n\n"

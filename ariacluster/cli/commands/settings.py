@@ -12,7 +12,7 @@ from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.cli.task_options import node_on_this_machine
-from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
+from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy, setting_text
 from ariacluster.domain.task import HERE
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.protocol.resources import NodeResource
@@ -189,19 +189,9 @@ def _in_effect(key: str, settings: ClusterSettings, nodes: list[NodeResource]) -
 
 def format_value(key: str, value: Any) -> str:
     """Return the value of a setting as `settings` accepts it, or the values of several nodes."""
-    if value is None:
-        return ""
     if isinstance(value, dict):
         return ", ".join(f"{format_value(key, single)} on {node}" for node, single in value.items())
-    if SETTINGS[key].kind == "size":
-        return units.exact_size(value)
-    if SETTINGS[key].kind == "speed" and value:
-        return f"{units.exact_size(value)}/s"
-    if SETTINGS[key].kind == "duration":
-        return units.exact_duration(value)
-    if SETTINGS[key].kind == "switch":
-        return "on" if value else "off"
-    return str(value)
+    return setting_text(key, value)
 
 
 def _show(invocation: Invocation, settings: ClusterSettings, nodes: list[NodeResource], keys: Iterable[str]) -> None:

@@ -44,8 +44,8 @@ class Counters:
         )
         self.elections = _counter("elections", "Leader elections seen by this node.")
         self.failures = _counter("attempts_failed", "Failed attempts by reason.", "reason")
-        self.finished = _counter("tasks_finished", "Finished tasks by status.", "status")
-        self.finished_bytes = _counter("finished_bytes", "Bytes of completed tasks.")
+        self.finished = _counter("tasks_finished", "Finished downloads by status.", "status")
+        self.finished_bytes = _counter("finished_bytes", "Bytes of completed downloads.")
         self._last_leader: tuple[str | None, int] = (None, 0)  # with its term
         replica.watch(self._on_applied)
         replica.on_commit(self.commits.observe)
@@ -99,34 +99,38 @@ class NodeCollector(Collector):
         yield _gauge("leader", "1 if this node leads the cluster.", status is not None and status.is_leader)
         yield _gauge("has_leader", "1 while this node knows the leader.", leader is not None)
         yield _gauge(
-            "has_quorum", "1 while a majority of the voters can be reached.", bool(status and status.has_quorum)
+            "has_quorum",
+            "1 while enough nodes are online for the cluster to take changes.",
+            bool(status and status.has_quorum),
         )
         yield _gauge("ready", "1 while this node has caught up with the log.", replica.ready)
         yield _gauge("term", "Current Raft term.", status.term if status else 0)
         yield _gauge(
             "applied_index", "Index of the last log entry applied by this node.", status.applied if status else 0
         )
-        yield _gauge("voters", "Voters of the cluster.", len(status.voters) if status else 0)
-        yield _gauge("voters_missing", "Unreachable voters.", len(status.missing) if status else 0)
-        yield _gauge("members", "Members of the cluster.", len(replica.state.members))
+        yield _gauge("voters", "Nodes that vote.", len(status.voters) if status else 0)
+        yield _gauge("voters_missing", "Unreachable nodes that vote.", len(status.missing) if status else 0)
+        yield _gauge("members", "Nodes of the cluster.", len(replica.state.members))
         followers = replica.consensus.followers() if status else []
-        yield _gauge("peers_connected", "On the leader: connected followers.", sum(f.connected for f in followers))
+        yield _gauge("peers_connected", "On the leader: connected nodes.", sum(f.connected for f in followers))
         lag = max((follower.lag for follower in followers), default=0)
-        yield _gauge("peers_lag_entries", "On the leader: log entries that the slowest follower is missing.", lag)
+        yield _gauge("peers_lag_entries", "On the leader: log entries that the slowest node is missing.", lag)
         yield from self._counters.elections.collect()
         yield from self._counters.commits.collect()
 
     def _tasks(self) -> Iterator[Metric]:
         state = self._services.replica.state
-        tasks = GaugeMetricFamily("ariacluster_tasks", "Tasks by status.", labels=["status"])
+        tasks = GaugeMetricFamily("ariacluster_tasks", "Downloads by status.", labels=["status"])
         for task_state in TaskState:
             tasks.add_metric([task_state.value], len(state.by_state[task_state]))
         yield tasks
         troubled = sum(self._services.attention.counts().values())
         yield _gauge(
-            "tasks_needing_attention", "Tasks that can't go on without you, or have lost their files.", troubled
+            "tasks_needing_attention", "Downloads that can't go on without you, or have lost their files.", troubled
         )
-        assigned = GaugeMetricFamily("ariacluster_node_tasks", "Tasks assigned to the node.", labels=["node", "status"])
+        assigned = GaugeMetricFamily(
+            "ariacluster_node_tasks", "Downloads assigned to the node.", labels=["node", "status"]
+        )
         for member in state.members.values():
             idle = state.idle_count(member.id)
             assigned.add_metric([member.name, "queued"], idle)

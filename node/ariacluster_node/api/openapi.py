@@ -53,6 +53,8 @@ HEADERS: Json = {
 
 DESCRIPTION = """One download queue for all machines of a LAN. Every node answers for the whole cluster.
 
+In paths and fields, a *task* is a download, and a *group* is a folder.
+
 Sizes are in bytes, speeds in bytes per second, times in UTC (RFC 3339). Errors are problem documents (RFC 9457): `code` for
 programs, `detail` for people, and `field` if one is invalid. Bodies are JSON. Unknown fields and parameters are rejected.
 A 2xx response to a write means that a majority of the voting nodes has the change on disk. A node without a leader has

@@ -255,7 +255,7 @@ class DataFolder:
         marker = self._load("log.json", _LogMarker)
         if marker is not None and marker.cluster_id == membership.cluster_id and not has_log:
             raise StartFailed(
-                f"The log of this node in {folder} is gone, including its vote; it must not come back "
+                f"The log of this node in {folder} is gone, so it must not come back "
                 "under its old id. Restore the folder, or start with an empty data folder and remove the old node with "
                 "`ariacluster node rm`."
             )
@@ -309,7 +309,7 @@ class DataFolder:
             if version < _FORMAT:
                 raise ConfigError(
                     f"The data folder {self.path} is from an older Aria Cluster, so rename it and start again: "
-                    "your downloaded files stay, but the node starts without its tasks, settings and cluster."
+                    "your downloaded files stay, but the node starts without its downloads, settings and cluster."
                 )
             return msgspec.json.decode(data, type=type)
         except FileNotFoundError:

@@ -187,7 +187,7 @@ class LocalNode:
         while not self._replica.consensus.status().ready:
             await changed.wait(POLL_INTERVAL_S)
             if not self._replica.consensus.status().ready:
-                reason = "waiting for the log" if self._replica.has_leader else "waiting for a leader"
+                reason = "waiting for the log" if self._replica.has_leader else "waiting for the other nodes"
                 last_reason = self._log_once(last_reason, reason)
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)

@@ -374,7 +374,9 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
     """Report the cluster's state and the problems that the node itself reports, the worst first."""
     cluster = status.cluster
     if status.locked_out:
-        advice = "Run this command on one of its machines, as the user who runs the node, or with sudo for the system service."
+        advice = (
+            "Run this command on the machine of a node, as the user who runs it, or with sudo for the system service."
+        )
         return [warning(CLUSTER, "The cluster is locked, so its state was not checked.", advice)]
     if not cluster.id:
         return [
@@ -392,10 +394,8 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
     members = f"{cluster.members} node{'' if cluster.members == 1 else 's'}"
     if cluster.leader is None:
         finding = problem(
-            CLUSTER,
-            "The cluster has no leader.",
-            "Run this command again in a few seconds. An election takes about a second.",
+            CLUSTER, "The cluster takes no changes right now.", "Run this command again in a few seconds."
         )
     else:
-        finding = ok(CLUSTER, f"{cluster.name!r}: {cluster.leader.name} leads {members}.")
+        finding = ok(CLUSTER, f"{cluster.name!r} works, with {members}.")
     return [finding, *reported]

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
+from ariacluster.domain.settings import SETTINGS
 from ariacluster.messages import message, text_fields, texts
 from ariacluster.protocol.resources import (
     HistoryEntry,
@@ -17,11 +18,11 @@ from ariacluster_node.state.state_machine import ApplyResult
 
 Watcher = Callable[[Sequence[Entry]], None]
 
+UNLIMITED_AT_0 = ("speed_limit", "upload_limit", "origin_connections", "max_downloads")
+"""Settings for which 0 reads better as the word that the web app shows in the empty field."""
+
 WITH_DETAIL = {Kind.TASK_COMPLETED: "copy.delivered", Kind.NODE_STOPPED: "event.node_asleep"}
 """Kinds that have another text if the entry has a detail."""
-
-LABELS = {Kind.SETTINGS_CHANGED: "set.{}", Kind.TASK_EDITED: "task_field.{}"}
-"""Kinds whose detail lists the names of fields, with the code of the label that users know a field by."""
 
 
 class HistoryService:
@@ -100,9 +101,10 @@ class HistoryService:
 
 def parse_kind(name: str, *, field: str = "kind") -> Kind:
     try:
-        return Kind(name)
+        return Kind(api_kind(name))
     except ValueError:
-        raise InvalidInput("request.kind", name=repr(name), valid=", ".join(Kind), field=field) from None
+        valid = ", ".join(map(shown_kind, Kind))
+        raise InvalidInput("request.kind", name=repr(name), valid=valid, field=field) from None
 
 
 def history_entry(entry: Entry) -> HistoryEntry:
@@ -129,12 +131,41 @@ def event_message(entry: Entry) -> str:
         n=entry.count,
         name=entry.name or entry.task,
         node=entry.node_name or entry.node,
-        detail=_labels(entry) if entry.kind in LABELS else entry.detail or entry.node_name,
+        detail=_detail(entry),
     )
 
 
-def _labels(entry: Entry) -> list[str]:
-    """Return the labels of the changed fields. Fields that only the node sets have none."""
-    names = dict.fromkeys(entry.detail.replace("slow_mode_until", "slow_mode").split(", "))
-    codes = map(LABELS[entry.kind].format, names)
-    return [code for code in codes if code in texts()] or ["event.other_fields"]
+def _detail(entry: Entry) -> str | list[str]:
+    if entry.kind is Kind.SETTINGS_CHANGED:
+        return _setting_changes(entry.detail) or ["event.other_fields"]
+    if entry.kind is Kind.TASK_EDITED:
+        return _labels("task_field.{}", entry.detail) or ["event.other_fields"]
+    return entry.detail or entry.node_name
+
+
+def _labels(pattern: str, names: str) -> list[str]:
+    """Return the labels of the fields in `a, b`. Fields that only the node sets have none."""
+    unique = dict.fromkeys(names.replace("slow_mode_until", "slow_mode").split(", "))
+    return [code for name in unique if (code := pattern.format(name)) in texts()]
+
+
+def _setting_changes(detail: str) -> list[str]:
+    """Return a message for each line `NAME=VALUE`. Other lines, and the entries of older versions, have only names."""
+    changes: dict[str, str] = {}
+    for line in detail.splitlines():
+        names, has_value, value = line.partition("=")
+        for label in _labels("set.{}", names):
+            changes.setdefault(label, _setting_change(names, value) if has_value else label)
+    return list(changes.values())
+
+
+def _setting_change(name: str, value: str) -> str:
+    label = f"set.{name}"
+    setting = SETTINGS.get(name)
+    if setting and setting.kind in ("size", "speed") and value != "0":
+        return message("event.setting_size", label=label, size=value)
+    if value in ("on", "off"):
+        value = "event.setting_on" if value == "on" else "event.setting_off"
+    elif not value or (value == "0" and name in UNLIMITED_AT_0):
+        value = f"{label}.none" if f"{label}.none" in texts() else "event.setting_empty"
+    return message("event.setting", label=label, value=value)

@@ -167,7 +167,7 @@ class _SyncObj(Requests):
                 self._note_configuration(command, index)
             except ValueError as error:  # includes msgspec's errors
                 raise StartFailed(
-                    f"Entry {index} of this node's log has an invalid list of voters: {error}. It may be of a later "
+                    f"Entry {index} of this node's log has an invalid list of nodes: {error}. It may be of a later "
                     "version of Aria Cluster: install that one."
                 ) from error
         if bootstrap and not self._configurations.latest.voters and len(self.__raftLog) == 1:

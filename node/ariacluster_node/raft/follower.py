@@ -81,7 +81,7 @@ class _SyncObj(LeaderRole):
             for command, _, _ in entries:
                 self.__parseChangeClusterRequest(command)
         except ValueError as error:  # includes msgspec's errors
-            return f"an entry has an invalid list of voters: {error}"
+            return f"an entry has an invalid list of nodes: {error}"
         return ""
 
     def _match_hint(self, prev: int, prev_term: int) -> int | None:

@@ -1,4 +1,4 @@
-"""Store the changes that a node has made without a leader, in an SQLite file."""
+"""Store the changes that a node has made while it worked on its own, in an SQLite file."""
 
 import sqlite3
 from collections.abc import Iterator, Mapping
@@ -37,8 +37,8 @@ class Journal:
                 return {task_id: msgspec.msgpack.decode(change, type=LocalChange) for task_id, change in rows}
         except (OSError, sqlite3.Error, ValueError) as error:
             raise StartFailed(
-                f"{self.path} cannot be read: {error}. It holds the downloads that this node has accepted without a "
-                "leader. Restore it from a backup, or delete it to go on without them."
+                f"{self.path} cannot be read: {error}. It holds the downloads that this node has accepted while it "
+                "worked on its own. Restore it from a backup, or delete it to go on without them."
             ) from error
 
     def save(self, changes: Mapping[str, LocalChange | None]) -> None:

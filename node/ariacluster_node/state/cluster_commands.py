@@ -10,7 +10,15 @@ import msgspec
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits, RemovedMember
-from ariacluster.domain.settings import needs_owner, sensitive_values, settings_hash, with_defaults_for
+from ariacluster.domain.settings import (
+    SECRET_SETTINGS,
+    SETTINGS,
+    needs_owner,
+    sensitive_values,
+    setting_text,
+    settings_hash,
+    with_defaults_for,
+)
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import delivery_rules, merge_rules, retry
@@ -59,6 +67,9 @@ MAX_INVITATIONS = 100
 _ENDED = (TaskState.COMPLETED, TaskState.CANCELED)
 
 _ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
+MAX_SHOWN_SETTING_CHARS = 80
+"""An event has room for several values of this length."""
+
 _LOCKED = Refusal("forbidden", "join.locked")
 
 
@@ -335,6 +346,19 @@ def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> 
     return None
 
 
+def _setting_line(state: ClusterState, name: str) -> str:
+    """Return `NAME=VALUE` for the history, or only the name if the value is secret or a table."""
+    value = getattr(state.settings, name)
+    if name not in SETTINGS or name in SECRET_SETTINGS or isinstance(value, dict):
+        return name
+    if name == "deliver_to" and value in state.members:
+        value = state.members[value].name
+    text = " ".join(setting_text(name, value).split())
+    if len(text) > MAX_SHOWN_SETTING_CHARS:
+        text = f"{text[:MAX_SHOWN_SETTING_CHARS]}…"
+    return f"{name}={text}"
+
+
 def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
@@ -350,7 +374,7 @@ def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> 
         # Nobody is notified of events from before they asked for them.
         known = {} if "notify_on" in changed else state.notified
         state.notified = {target: known.get(target, state.history.seq) for target in state.settings.notify_targets}
-        state.note(Kind.SETTINGS_CHANGED, detail=", ".join(changed))
+        state.note(Kind.SETTINGS_CHANGED, detail="\n".join(_setting_line(state, name) for name in changed))
         if "hf_token" in changed and not state.settings.hf_token:
             _delete_copies_of_hub_token(state)
     return None

@@ -232,7 +232,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
             case TasksPart(tasks):
                 for task in tasks:
                     if task.id in state.tasks or task.seq in state.order:
-                        raise ValueError(f"The snapshot is damaged: it contains task {task.id} twice.")
+                        raise ValueError(f"The snapshot is damaged: it contains download {task.id} twice.")
                     try:
                         check_indexable(task)
                     except Exception:  # a bug: one task must not keep the node from starting

@@ -22,7 +22,7 @@ RETRY_DELAY_S = 2.0
 
 _MANAGER = DBusAddress("/org/freedesktop/login1", "org.freedesktop.login1", "org.freedesktop.login1.Manager")
 _SIGNAL = {"type": "signal", "path": _MANAGER.object_path, "interface": _MANAGER.interface, "member": "PrepareForSleep"}
-_INHIBIT = ("sleep", "Aria Cluster", "Hands over its vote to another node", "delay")
+_INHIBIT = ("sleep", "Aria Cluster", "Tells the other nodes that it goes to sleep", "delay")
 
 
 async def watch_sleep(before_sleep: Callable[[], Awaitable[None]], after_sleep: Callable[[], None]) -> None:

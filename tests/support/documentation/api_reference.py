@@ -12,7 +12,7 @@ HEAD = f"""\
 <!-- Generated from the handlers in node/ariacluster_node/api/. Change them, then run scripts/docs. -->
 
 JSON over HTTP. Every node answers for the whole cluster. `/docs` on any node shows all details; `/openapi.json` has them
-for programs (OpenAPI 3.1).
+for programs (OpenAPI 3.1). In paths and fields, a *task* is a download, and a *group* is a folder.
 
 ```sh
 curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\

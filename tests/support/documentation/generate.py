@@ -15,30 +15,30 @@ from tests.support.documentation.settings_reference import cluster_settings, nod
 DOCS = Path(__file__).parents[3] / "docs"
 
 MEANING = {
-    TaskState.PENDING: "waits for a node; the task shows why",
+    TaskState.PENDING: "waits for a node; the download shows why",
     TaskState.QUEUED: "assigned to a node, not started yet",
     TaskState.DOWNLOADING: "the node's aria2 is downloading it",
-    TaskState.DELIVERING: "downloaded, but not yet on the nodes that `deliver_to` names; the task shows what it waits for",
+    TaskState.DELIVERING: "downloaded, but not yet on the nodes that `deliver_to` names; the download shows what it waits for",
     TaskState.PAUSED: "paused by a user; the partial download is kept",
     TaskState.COMPLETED: "all files are complete, and where you asked for them",
-    TaskState.FAILED: "given up; the task shows the reason and all failed attempts",
+    TaskState.FAILED: "given up; the download shows the reason and all failed attempts",
     TaskState.CANCELED: "canceled by a user; a partial download is deleted, finished files stay",
 }
 
 
 TASK_STATES_HEAD = """\
-# Task states
+# Download states
 
 <!-- Generated from TRANSITIONS in ariacluster/domain/task.py. Change that, then run scripts/docs. -->
 
-A *task* is one download. Its usual way is `pending` → `queued` → `downloading` → `delivering` → `completed`.
+The usual way of a download is `pending` → `queued` → `downloading` → `delivering` → `completed`.
 It changes its state only by the transitions below. Any other change is rejected with the code `invalid_transition`.
 """
 
 TASK_STATES_TAIL = """\
-`copies`, and a later copy or move, don't change the state of a completed task; its `transfers` show them.
+`copies`, and a later copy or move, don't change the state of a completed download; its `transfers` show them.
 
-You can remove a task in any state. Requests for it then return `task_not_found`.
+You can remove a download in any state. Requests for it then return `task_not_found`.
 """
 
 
@@ -60,7 +60,7 @@ def _mark(yes: bool) -> str:
 
 
 GENERATED: dict[str, Callable[[], str]] = {
-    "task-states.md": task_states,
+    "download-states.md": task_states,
     "cli.md": reference,
     "api.md": api,
     "cluster-settings.md": cluster_settings,

@@ -25,7 +25,7 @@ NODE_HEAD = """\
 
 <!-- Generated from ariacluster/node_settings.py. Change that, then run scripts/docs. -->
 
-These apply to one machine, from the next start of its node. Write them in its [settings file](installation.md#settings)
+These apply to one node, from its next start. Write them in its [settings file](installation.md#settings)
 (`slots = 8`). Environment variables (`ARIACLUSTER_SLOTS=8`) override the file, and options of `ariacluster up` (`--slots 8`)
 override both. Speed limits and deliveries are [cluster settings](cluster-settings.md).
 

@@ -505,13 +505,13 @@ def status(problems: list[str] | None = None, **fields: Any) -> StatusFields:
 
 def test_healthy_cluster_is_ok() -> None:
     [finding] = other_nodes.evaluate_cluster(status())
-    assert (finding.state, finding.message) == ("ok", "'home': nas leads 3 nodes.")
+    assert (finding.state, finding.message) == ("ok", "'home' works, with 3 nodes.")
 
 
 @pytest.mark.parametrize(
     ("fields", "state", "texts"),
     [
-        ({"leader": None}, "problem", ["no leader"]),
+        ({"leader": None}, "problem", ["takes no changes"]),
         ({"id": ""}, "warning", ["no cluster yet"]),
     ],
 )

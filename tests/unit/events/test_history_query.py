@@ -39,7 +39,7 @@ async def test_entries_are_newest_first_and_filtered(site: FakeSite, node: SiteN
     assert [entry.seq for entry in ask(task="b")] == [6, 4]
     assert [entry.seq for entry in ask(node="n")] == [entry.seq for entry in ask(node=node.me.id)] == [5, 2]
     assert [entry.seq for entry in ask(kinds=["node_joined"])] == [2, 1]
-    with pytest.raises(InvalidInput, match="task_submitted") as caught:
+    with pytest.raises(InvalidInput, match="download_submitted") as caught:
         ask(kinds=["node_joined", "nonsense"])
     assert caught.value.field == "kind"
     assert site.nodes["m"].services.history.query() == whole, "the same on every node"
@@ -122,4 +122,14 @@ async def test_history_of_a_task_has_neither_name_nor_reason_of_another(
 async def test_changed_settings_are_named_by_their_labels(site: FakeSite) -> None:
     services = site.leader().services
     await services.settings.change(SettingsPatch(slow_mode="on", slow_hours="08:00-09:00"))
-    assert services.history.query()[0].text == "Settings were changed: Slow mode, Weekly schedule."
+    assert services.history.query()[0].text == (
+        "Settings were changed: “Slow mode” is now on; “Weekly schedule” is now 08:00-09:00."
+    )
+
+
+async def test_event_about_settings_has_no_secret_and_the_kinds_of_users(site: FakeSite) -> None:
+    services = site.leader().services
+    patch = SettingsPatch(notify="https://example.org/secret", notify_on="download_failed,task_lost")
+    assert (await services.settings.change(patch)).notify_on == "task_failed,task_lost"
+    text = services.history.query()[0].text
+    assert text.endswith("is now download_failed,download_lost.") and "https" not in text

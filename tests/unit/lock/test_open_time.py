@@ -285,7 +285,7 @@ async def test_user_is_told_once_who_can_read_a_new_secret(run: Run, api: Served
     async def warnings(*arguments: str) -> int:
         ran = await run(*arguments)
         assert ran.code == 0 and "anybody" not in ran.out
-        return ran.err.count("anybody on your network")
+        return ran.err.count("anybody who can reach it")
 
     cookie, node = ("--header", "Cookie: a=b"), api.node.local_node
     node.member = replace(node.member, address="127.0.0.1")

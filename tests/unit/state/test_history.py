@@ -107,11 +107,11 @@ def test_membership_changes_are_recorded() -> None:
     assert known(ReleaseVote("b"), Register(BOB), Unregister("b")) == [
         "bob stopped.",
         "bob is back.",
-        "bob is no longer a member.",
+        "bob is no longer in the cluster.",
     ]
     assert known(RecordLeader("a", 7), RecordLeader("a", 7), RecordLeader("a", 6)) == ["ann became leader."]
     assert known(UpdateSettings(ClusterSettings(retry_delay=9, min_free=5))) == [
-        "Settings were changed: Minimum free disk space, Wait before the first retry."
+        "Settings were changed: “Minimum free disk space” is now 5 B; “Wait before the first retry” is now 9 s."
     ]
     assert known(*2 * [ImportCluster("c9", ClusterSettings())]) == [
         "Another cluster has joined this one, with its downloads."

@@ -8,12 +8,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from datetime import datetime
+from pathlib import Path
 from typing import Any, Literal
 
 import pytest
 import structlog
 
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.member import Member
 from ariacluster_node import terminal_messages
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system import logs
@@ -190,6 +192,13 @@ def test_text_without_secrets_is_unchanged(known: str, monkeypatch: pytest.Monke
     written = Written(monkeypatch, "json")
     written.log.info("said", what=known)
     assert written.json()["what"] == known
+
+
+@pytest.mark.parametrize("on_loopback", [True, False])
+def test_start_message_says_who_can_reach_the_node(on_loopback: bool) -> None:
+    member = Member(id="a", name="nas", address="127.0.0.1", port=8000, raft_address="127.0.0.1:8001")
+    text = terminal_messages.start_message(member, "home", Path("/srv"), locked=False, on_loopback=on_loopback)
+    assert ("Only this machine" in text, "Anyone on this network" in text) == (on_loopback, not on_loopback)
 
 
 def test_terminal_does_not_repeat_own_warnings_as_events(capsys: pytest.CaptureFixture[str]) -> None:

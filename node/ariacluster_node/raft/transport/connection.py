@@ -31,8 +31,8 @@ SILENT_AFTER_S = 3.0
 MAX_BACKLOG_BYTES = 16 * 1024 * 1024
 """Limit of unsent data. A peer that is this far behind does not read."""
 
-NOT_A_MEMBER = "it does not have the certificate of a known member"
-UNKNOWN_TO_PEER = "it does not know this node as a member"
+NOT_A_MEMBER = "it does not have the certificate of a known node"
+UNKNOWN_TO_PEER = "it does not know this node"
 CLOSED_EARLY = "it keeps closing during the handshake: is it in this cluster?"
 
 TRANSIENT_REFUSALS = (NOT_A_MEMBER, UNKNOWN_TO_PEER, CLOSED_EARLY)

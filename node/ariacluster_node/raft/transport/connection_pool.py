@@ -55,7 +55,7 @@ MAX_WARNINGS = 1000
 REFUSALS_BEFORE_WARNING = 8
 """A refusal that may be transient is logged when it has happened this often, which takes about 8 s."""
 
-REPLACED = "another member has its address now"
+REPLACED = "another node has its address now"
 """Normal after a machine was set up again or DHCP reassigned the address, so it is not worth a warning."""
 
 log = structlog.get_logger()
