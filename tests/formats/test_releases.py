@@ -23,7 +23,9 @@ SENTENCES = {"reason", "text", "message", "error_message"}
 
 
 def without_sentences(fields: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if name not in SENTENCES}
+    # The `error` of a file is a sentence, too. Among the values of a message, `error` is a code that has to stay.
+    sentences = SENTENCES | {"error"} if "error_values" in fields else SENTENCES
+    return {name: value for name, value in fields.items() if name not in sentences}
 
 
 def extract(path: Path, work: Path) -> None:
