@@ -14,6 +14,7 @@ from .host import Host
 CTRL_C = "\x03"
 
 _PROMPT = r"\[exit (\d+)\]\$ "
+_ERASE_LINE, _CURSOR_UP = "\x1b[2K", "\x1b[1A"
 _ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
 
 
@@ -21,12 +22,28 @@ class Terminal:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._received = b""
+        self._before_answer = b""
         self._command = ""
 
     @property
     def output(self) -> str:
         """The text since the last command was entered."""
         return _ESCAPES.sub("", self._received.decode(errors="replace"))
+
+    @property
+    def screen(self) -> str:
+        """The text that the last command has left on the screen, with its questions, but without erased progress lines."""
+        lines = [""]
+        for part in re.split(r"(\n|\x1b\[2K|\x1b\[1A)", (self._before_answer + self._received).decode(errors="replace")):
+            if part == "\n":
+                lines.append("")
+            elif part == _ERASE_LINE:
+                lines[-1] = ""
+            elif part == _CURSOR_UP:
+                lines.pop()
+            else:
+                lines[-1] += _ESCAPES.sub("", part)
+        return re.sub(_PROMPT, "", "\n".join(lines))
 
     def read(self) -> None:
         self._received += os.read(self._descriptor, 65536)
@@ -35,11 +52,13 @@ class Terminal:
         os.write(self._descriptor, keys.encode())
 
     def enter(self, command: str) -> None:
-        self._received, self._command = b"", command
+        self._received = self._before_answer = b""
+        self._command = command
         self.press(f"{command}\n")
 
     def answer(self, text: str) -> None:
         """Answer a question, and forget the output so far, so that `ends` doesn't answer it again."""
+        self._before_answer += self._received
         self._received = b""
         self.press(f"{text}\n")
 

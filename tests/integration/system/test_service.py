@@ -13,7 +13,7 @@ import pytest
 
 from tests.support import systemd
 from tests.support.commands import Failed
-from tests.support.documentation.commands import blocks_of, commands_of
+from tests.support.documentation.commands import blocks_of, commands_of, outputs_of
 from tests.support.processes import until
 from tests.support.systemd import Systemd
 
@@ -240,6 +240,9 @@ async def test_installation_guide_works_as_written(machine: Systemd) -> None:
         await follow("System service" if sudo else "Installation", sudo)
         assert "Aria Cluster" in await run("curl -fsS localhost:8080")
         await follow("Settings", sudo)
+        if not sudo:
+            command, sample = next(iter(outputs_of("docs/getting-started.md").items()))
+            assert await run(f"exec 2>&1; {command}") == sample.replace("/home/you", "/home/ann")
         download = f"{'sudo ' * sudo}ariacluster add --watch http://127.0.0.1:9000/LICENSE"
         await run(f"{download} && ls {folder}/LICENSE")
         doctor = "sudo ariacluster doctor --config /etc/ariacluster/node.toml" if sudo else "ariacluster doctor"
