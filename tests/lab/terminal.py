@@ -34,7 +34,9 @@ class Terminal:
     def screen(self) -> str:
         """The text that the last command has left on the screen, with its questions, but without erased progress lines."""
         lines = [""]
-        for part in re.split(r"(\n|\x1b\[2K|\x1b\[1A)", (self._before_answer + self._received).decode(errors="replace")):
+        for part in re.split(
+            r"(\n|\x1b\[2K|\x1b\[1A)", (self._before_answer + self._received).decode(errors="replace")
+        ):
             if part == "\n":
                 lines.append("")
             elif part == _ERASE_LINE:

@@ -27,23 +27,23 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.neede
 SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example", "huggingface.co")
 CONTENT = bytes(range(256)) * 4096
 COMMIT = "1110a243fdf4706b3f48f1d95db1a4f5529b4d41"
-REFERENCE_PAGES = [
+REFERENCE_PAGES = ["docs/api.md", "docs/cli.md"]
+GUIDES = [
     f"docs/{name}.md"
     for name in (
         "clustering",  # first, because it shows idle nodes
-        "api",
-        "clients",
-        "cli",
+        "web-ui",
         "downloads",
-        "limits",
         "copies",
-        "models",
         "folders",
-        "monitoring",
+        "models",
+        "clients",
         "troubleshooting",
-        "web-ui",  # last, because it leaves a stopped node
+        "limits",
+        "monitoring",
     )
 ]
+"""The guides that work on any cluster of three. Each of the others has its own test."""
 
 PLACEHOLDERS = {
     "btih:…&": f"btih:{'b' * 40}&",
@@ -214,9 +214,17 @@ def look_up(table: dict[str, str], command: str) -> str | None:
 async def run_example(terminal: Terminal, command: str, page: str = "") -> str:
     """Run a command. If `page` shows its output, compare that with the real one."""
     output = await _run(terminal, command)
-    if page:
-        assert missing_lines(outputs_of(page).get(command, ""), output) == [], f"{page}:\n{output[-3000:]}"
+    if page and command in outputs_of(page):
+        compare(outputs_of(page)[command], terminal)
     return output
+
+
+def compare(sample: str, terminal: Terminal) -> None:
+    """Check that the terminal shows the lines of the sample, and no others unless the sample leaves some out with `…`."""
+    screen = terminal.screen.replace("[y/N]", "[y/N] y\n")  # The terminal doesn't echo answers.
+    assert missing_lines(sample, screen) == [], screen
+    if "…" not in sample:
+        assert missing_lines(screen, sample) == [], screen
 
 
 async def _run(terminal: Terminal, command: str) -> str:
@@ -279,8 +287,8 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
 async def test_getting_started(home: Home) -> None:
     """The lab has no systemd, so `up` stands in for the service that `test_service.py` installs."""
     page = "docs/getting-started.md"
-    for host, heading in ((home.nas, "On the NAS"), (home.pi, "On the laptop")):
-        install, start, *_ = commands_of(page, heading)
+    for host, heading in ((home.nas, "Getting started"), (home.pi, "On the laptop")):
+        install, start = commands_of(page, heading)
         assert install in commands_of("docs/installation.md")
         node = await home.terminal(host)
         node.enter(".venv/bin/" + start.replace("service install", "up"))
@@ -307,8 +315,33 @@ async def test_tutorial(home: Home) -> None:
     await home.lab.until(has_formed, "three nodes vote", within=60)
     for command in commands:
         await run_example(terminal, command)
-    assert len(await home.nas.get("/tasks")) == 40
+    assert len(await home.nas.get("/tasks")) == 12
     assert missing_lines(outputs_of("docs/tutorial.md")[start], await cluster.interrupt()) == [], cluster.output
+
+
+@pytest.mark.slow
+async def test_guides(home: Home) -> None:
+    """Each guide starts with an empty list. The lab has no systemd, so `up` stands in for `service install`."""
+    await home.start_node(home.nas)
+    pi_node, _ = await asyncio.gather(home.start_node(home.pi), home.start_node(home.workstation))
+    terminal = await home.terminal(home.workstation)
+    await terminal.run("source .venv/bin/activate; echo https://example.org/a.iso > list.txt")
+    await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
+    await terminal.run("export HF_HUB_DISABLE_UPDATE_CHECK=1")  # Otherwise `hf` prints a hint once a day.
+    for page in GUIDES:
+        for task in await home.nas.get("/tasks"):
+            await home.nas.call("DELETE", f"/tasks/{task['id']}?data=true")
+        if page == "docs/troubleshooting.md":
+            await terminal.run("ariacluster add --watch https://example.org/failed.zip", 1)
+        for command in commands_of(page):
+            if not re.search(NEEDS_SYSTEMD, command):
+                await run_example(terminal, command, page)
+
+    await pi_node.interrupt()
+    for command in (command for page in GUIDES for command in commands_of(page) if "service install" in command):
+        pi_node.enter(".venv/bin/" + command.replace("service install", "up"))
+        await pi_node.shows("is ready")
+        await pi_node.interrupt()
 
 
 @pytest.mark.slow
@@ -324,14 +357,12 @@ async def test_examples_of_the_reference(home: Home) -> None:
     await third.shows("is ready")
     await terminal.run("mkdir -p Videos .config/fish/completions")
     await terminal.run("echo https://example.org/a.iso > list.txt; echo https://example.org/b.iso > links.txt")
-    await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
     torrent = make_torrent(home.lab.folder / "content", "https://example.org/failed")
     (home.workstation.facts.files / "debian.torrent").write_bytes(torrent.data)
 
-    with_output = {command: page for page in REFERENCE_PAGES for command in outputs_of(page)}
-    others = [command for page in REFERENCE_PAGES for command in commands_of(page)]
-    exports = [command for command in commands_of("docs/models.md") if command.startswith("export ")]
-    for command in dict.fromkeys([*exports, *with_output, *others]):
+    # The examples about a folder rely on this one.
+    await terminal.run("ariacluster add --recursive --watch https://example.org/photos/")
+    for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
         if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
         if re.search(ABOUT_THE_EXAMPLE, command):
@@ -339,7 +370,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
-        await run_example(shell, command, with_output.get(command, ""))
+        await run_example(shell, command)
 
 
 @pytest.mark.slow
@@ -355,7 +386,9 @@ async def test_security_guide(home: Home) -> None:
     reference = [
         command for page in REFERENCE_PAGES for command in commands_of(page) if re.search(ABOUT_THE_LOCK, command)
     ]
-    for command in dict.fromkeys(commands_of("docs/security.md") + reference):
+    reference.sort(key=lambda command: "unlock" in command)  # The others need the lock.
+    guide = [command.replace("service install", "up") for command in commands_of("docs/security.md")]
+    for command in dict.fromkeys(guide + reference):
         shell = elsewhere if command.startswith("ariacluster up") else terminal
         output = await run_example(shell, command, "docs/security.md")
         if "cluster invite" in command:
@@ -394,7 +427,8 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 
     laptop.enter(remove)
     await laptop.shows("Your choice")
-    assert missing_lines(outputs_of(page)[remove], laptop.output) == [], laptop.output
+    if not is_locked:  # The guide shows the text for an open cluster.
+        compare(outputs_of(page)[remove], laptop)
     laptop.answer("3")
     assert f"`{rest[-1]}`" in await laptop.ends(0)
     new_node.enter("ariacluster up --name nas")
@@ -415,5 +449,5 @@ async def test_replace_a_dead_machine(home: Home, is_locked: bool) -> None:
 def test_every_page_with_commands_is_covered() -> None:
     pages = {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")}
     others = ("getting-started", "tutorial", "security", "installation", "benchmarks", "replace-a-machine")
-    covered = {*REFERENCE_PAGES, *(f"docs/{name}.md" for name in others)}
+    covered = {*REFERENCE_PAGES, *GUIDES, *(f"docs/{name}.md" for name in others)}
     assert {page for page in pages if commands_of(page)} == covered

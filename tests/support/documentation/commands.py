@@ -7,8 +7,11 @@ ROOT = Path(__file__).parents[3]
 
 EXAMPLE = re.compile(r"```sh\n([^`]*)```\s+```text\n(.*?)```", re.DOTALL)
 
-VARYING = re.compile(r"/home/you|/[\w/.-]+/hosts/\w+|\b(nas|laptop|workstation|pi|[0-9a-f]{16})\b|\d[\d.]*( [kMGT]?B)?")
-"""The parts of an output that differ between runs: home folders, names of nodes, ids, numbers and sizes."""
+VARYING = re.compile(
+    r"/home/you|/[\w/.-]+/hosts/\w+|\b(nas|laptop|workstation|pi|[0-9a-f]{8,})\b|\*\*\*[\w-]+|just now|\d+ s ago"
+    r"|\d[\d.]*( [kMGT]?B)?"
+)
+"""The parts of an output that differ between runs: home folders, names of nodes, ids, secrets, ages, numbers and sizes."""
 
 
 def blocks_of(page: str, language: str, heading: str = "") -> list[str]:
