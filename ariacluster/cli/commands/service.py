@@ -4,6 +4,7 @@ import contextlib
 import os
 import pwd
 import re
+import shlex
 import shutil
 import subprocess
 import time
@@ -16,7 +17,7 @@ import typer
 from ariacluster import node_settings
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.up_doctor import find
-from ariacluster.cli.node_options import SECTIONS, given_settings, with_node_options
+from ariacluster.cli.node_options import SECTIONS, as_arguments, given_settings, with_node_options
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.node_settings import PATHS, Settings
 
@@ -24,6 +25,9 @@ NAME = "ariacluster.service"
 
 UNIT_PROGRAM = "/opt/ariacluster/bin/ariacluster"
 """The program in the unit files; replaced by the one that is installed."""
+
+SYSTEMD_RUNS = Path("/run/systemd/system")
+"""This folder exists if the machine was started with systemd; see sd_booted(3)."""
 
 USER = "ariacluster"
 """Runs the system service."""
@@ -87,7 +91,9 @@ async def install(
     It takes all options of `ariacluster up` and saves them in ~/.config/ariacluster/node.toml. Run it again to change a
     setting; the others stay. With sudo, the node runs as the user `ariacluster`, and the file is /etc/ariacluster/node.toml.
     """
-    service, program, say = _service(), _program(), invocation.output.say
+    service = _service()
+    _check_systemd(service, [*as_arguments(options), *(["--config", str(config)] if config else [])])
+    program, say = _program(), invocation.output.say
     file = service.settings_file if service.settings_file.exists() else None
     given = given_settings(options)
     changes = _with_absolute_paths((node_settings.read_file(config, given) if config else {}) | given)
@@ -99,7 +105,6 @@ async def install(
         saved = node_settings.read_file(file, changes) if file else {}
         changes |= {key: folder for key, folder in SYSTEM_FOLDERS.items() if not (saved | changes).get(key)}
     settings = node_settings.load(changes, {}, file)  # the service doesn't get this shell's environment
-    service.systemctl("show", "--property=Version")  # change nothing on a machine without systemd
     try:
         if changes or not file:
             node_settings.update_file(service.settings_file, changes)
@@ -130,6 +135,25 @@ async def remove(invocation: Invocation) -> None:
     service.unit.unlink()
     service.systemctl("daemon-reload")
     invocation.output.say("The service is removed. Downloads, settings and the node's data are still there.")
+
+
+def _check_systemd(service: Service, arguments: list[str]) -> None:
+    """Raise `StartFailed` with the other ways to run a node, unless systemd answers. `arguments`: the options of the node."""
+    try:
+        service.systemctl("show", "--property=Version")
+    except StartFailed as error:
+        up = shlex.join(["ariacluster", "up", *arguments])
+        if not SYSTEMD_RUNS.is_dir():
+            text = f"This machine doesn't run systemd, so nothing was installed. Start the node with `{up}`."
+        elif service.is_system:
+            text = f"systemd doesn't answer, so nothing was installed. Start the node with `{up}`. {error.detail}"
+        else:
+            sudo = shlex.join(["sudo", "ariacluster", "service", "install", *arguments])
+            text = (
+                "systemd runs no services for your user here, so nothing was installed. That is usual after `su` or `sudo -u`. "
+                f"Start the node with `{up}`, or install it for the whole machine with `{sudo}`."
+            )
+        raise StartFailed(text) from None
 
 
 def _program() -> str:
