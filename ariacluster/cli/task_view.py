@@ -1,6 +1,7 @@
 """Task table and task details."""
 
 import shlex
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
@@ -167,6 +168,9 @@ SHORT_ID = 8
 
 BAR_WIDTH = 10
 
+MAX_NAMES = 3
+"""Downloads that a sentence names."""
+
 UNSYNCED = "only on this node so far; the cluster takes it over later"
 
 _COLUMNS = [
@@ -193,13 +197,20 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
-    rows = [_row(task, ids[task.id], now) for task in tasks]
     reasons = [Cell(reason_text(task), _reason_style(task)) for task in tasks]
     if width >= PIPE_WIDTH and any(reason.text for reason in reasons):  # one line per task, for grep
-        rows = [[*row, reason] for row, reason in zip(rows, reasons, strict=True)]
+        rows = [[*_row(task, ids[task.id], now), reason] for task, reason in zip(tasks, reasons, strict=True)]
         lines = table([*_COLUMNS, Column("REASON", min_width=30)], rows, width)
     else:
-        lines = table(_COLUMNS, rows, width, notes=reasons)
+        # A reason that several rows share becomes a footnote.
+        shared = [reason for reason, count in Counter(reasons).items() if reason.text and count > 1]
+        marks = {reason: f"[{number}]" for number, reason in enumerate(shared, 1)}
+        rows = [
+            _row(task, ids[task.id], now, marks.get(reason, "")) for task, reason in zip(tasks, reasons, strict=True)
+        ]
+        lines = table(_COLUMNS, rows, width, notes=[Cell("") if reason in marks else reason for reason in reasons])
+        for reason, mark in marks.items():
+            lines += indent_wrapped(Text(f"{mark} "), Text(plain(reason.text), style=reason.style), width)
     return [*lines, Text(f"* {UNSYNCED}", style="dim")] if any(task.unsynced for task in tasks) else lines
 
 
@@ -209,16 +220,17 @@ def _reason_style(task: TaskResource) -> str:
     return "yellow" if task.attention else "dim"
 
 
-def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
+def _row(task: TaskResource, shown_id: str, now: datetime, footnote: str = "") -> list[Cell | Text]:
     is_running, progress, speed = task.status in ("downloading", "delivering"), task.progress, task.download_speed
     if task.status == "delivering" and not task.group:
         total = sum(one.total_bytes for one in task.transfers)
         progress = 100 * sum(one.completed_bytes for one in task.transfers) / max(1, total)
         is_running, speed = progress > 0, sum(one.speed for one in task.transfers)
     has_started, state = is_running or task.completed_bytes > 0, _state_cell(task)
+    status = f"{state.text}*" if task.unsynced else state.text
     return [
         Cell(shown_id, "dim"),
-        Cell(f"{state.text}*", state.style) if task.unsynced else state,
+        Cell(f"{status} {footnote}".rstrip(), state.style),
         Cell(title(task)),
         bar(progress / 100, BAR_WIDTH) if is_running else Cell(""),
         Cell(units.format_percent(progress) if has_started and (task.total_bytes or progress) else ""),
@@ -236,6 +248,12 @@ def title(task: TaskResource) -> str:
     done = task.group.files_by_status.get("completed", 0)
     part = f"{units.format_count(done)} of " if 0 < done < task.group.file_count else ""
     return f"{task.name}/ ({part}{units.plural(task.group.file_count, 'file')})"
+
+
+def first_names(tasks: Sequence[TaskResource]) -> str:
+    """Return a phrase such as `a.iso, b.iso, c.iso and 4 more`."""
+    names = ", ".join(task.name for task in tasks[:MAX_NAMES])
+    return f"{names} and {units.format_count(len(tasks) - MAX_NAMES)} more" if len(tasks) > MAX_NAMES else names
 
 
 def known_size(task: TaskResource) -> int:
@@ -321,7 +339,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     ):
         facts.extend(("" if i else label, value) for i, value in enumerate(values))
     if task.node_name:
-        facts.append(("node", Text(plain(f"{task.node_name} ({task.node_id})"))))
+        facts.append(("node", Text(plain(task.node_name))))
     if task.data_node and task.data_node != task.node_name:
         facts.append(("partial file", Text(plain(task.data_node))))
     if task.status in ("downloading", "queued", "paused") or task.completed_bytes:
@@ -334,7 +352,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("folder", task.dir),
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
-        ("only on", task.node),
+        ("only on", task.pinned_node_name or task.node),
         ("deliver to", None if task.group else task.deliver_to_name or task.deliver_to),
         ("copies", str(task.copies or "")),
         ("reuses", task.source),

@@ -515,23 +515,28 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
             confirm_or_exit(output, [], _question(action, selection, preview.freed_bytes), yes)
         spared = replace(preview, done_count=0, done=[], freed_bytes=0)
         result = BulkResult.total([spared, *[await client.bulk_action(action.name, part) for part in parts]])
+        refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
+        refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
     if not (result.done_count or result.refused_count):
         output.note(f"No matching tasks ({description})." if description else f"No tasks to {action.name}.")
-    return _print_bulk_result(invocation, action, result)
+    return _print_bulk_result(invocation, action, result, {task.id: task.name for task in refused.values()})
 
 
-def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResult) -> int:
+def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResult, names: Mapping[str, str]) -> int:
+    """Print the result and return the exit code. `names`: those of the refused tasks, by id."""
     output = invocation.output
     if not output.for_people:
         output.document(result)
     elif result.done_count or result.refused_count:
         output.sentence(Text(f"{plural(result.done_count, 'download')} {action.past_tense}."))
+        if action.name == "remove" and result.done_count:
+            output.note("Finished files stay where they are.")
         if result.ended_schedules:
             folders = plural(result.ended_schedules, "folder")
             output.note(f"This includes {folders} with `--every`, now no longer synced. To go on, add the link again.")
         for item in result.refused[:MAX_SHOWN]:
             if item.problem is not None:
-                output.problem(error_from(item.problem), about={"id": item.id or ""})
+                output.problem(error_from(item.problem), about={"id": names.get(item.id or "", item.id or "")})
         if result.refused_count > MAX_SHOWN:
             output.note(f"… and {format_count(result.refused_count - MAX_SHOWN)} more errors.")
     return ExitCode.FAILED if result.refused_count else ExitCode.DONE

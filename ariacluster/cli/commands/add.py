@@ -7,7 +7,8 @@ import re
 import sys
 import zlib
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -17,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ariacluster import units
 from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.commands.add_again import OutOfReach, file_for, folder_for, offer_new_download
 from ariacluster.cli.commands.add_folders import GroupAdder
 from ariacluster.cli.commands.add_models import HubLinks
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
@@ -40,7 +42,7 @@ from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA
-from ariacluster.domain.pasted_links import find_links
+from ariacluster.domain.pasted_links import find_links, with_scheme
 from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
 from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate
@@ -78,6 +80,7 @@ class Added(NamedTuple):
     code: int
     targets: Mapping[str, str] = {}
     """By task id: where the request wants the files, for groups and duplicates. Those may be completed for others first."""
+    out_of_reach: Sequence[OutOfReach] = ()
 
 
 def add_to(app: typer.Typer) -> None:
@@ -310,9 +313,12 @@ async def add(
         if sum(not (item.task.torrent or item.task.metalink) for item in requests) >= LONG_LIST:
             output.note("Each link becomes its own download. To add a long list as one, use --as-folder NAME.")
         return_tasks = watch or output.format == "json"
-        added = await submit(
-            client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
+        send = partial(
+            submit, client, output=output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
+        added = await send(requests)
+        if groups.out_of_reach or added.out_of_reach:
+            added = await _add_again(client, groups, added, send)
         added = Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
         if choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
@@ -324,6 +330,24 @@ async def add(
     elif output.format == "json":
         output.document(added.tasks)
     return added.code
+
+
+async def _add_again(
+    client: NodeClient, groups: GroupAdder, added: Added, send: Callable[[Sequence[TaskRequest]], Awaitable[Added]]
+) -> Added:
+    """Offer to download what only an offline node has, and return `added` with the new tasks."""
+    found = [*groups.out_of_reach, *added.out_of_reach]
+    node = await offer_new_download(groups.output, client, found)
+    if node is None:
+        return added._replace(code=added.code or ExitCode.FAILED)
+    files = []
+    for request, task in found:
+        if isinstance(request, GroupCreate):
+            await groups.send(client, folder_for(node, request))
+        else:
+            files.append(TaskRequest(file_for(node, request), task.name))
+    again = await send(files)
+    return Added([*added.tasks, *again.tasks], added.code or again.code, added.targets)
 
 
 def _paused_for_choice(task: TaskCreate) -> TaskCreate:
@@ -353,6 +377,7 @@ async def submit(
     report = _SubmitReport(output, len(requests), verbose=verbose)
     tasks: list[TaskResource] = []
     targets: dict[str, str] = {}
+    out_of_reach: list[OutOfReach] = []
     count = 0
     with report:
         for batch in batches(requests):
@@ -363,19 +388,19 @@ async def submit(
                 return Added(tasks, exit_code(error), targets)
             ids = [item.id for item in response.results if item.id is not None]
             known = [one.problem.task for one in response.results if one.problem and one.problem.task]
-            existing = await client.tasks_by_id(known) if known and any(item.task.deliver_to for item in batch) else {}
+            duplicates = await client.tasks_by_id(known) if known else {}
             for item, result in zip(batch, response.results, strict=True):
-                if result.problem is not None:
-                    refusal = error_from(result.problem)
-                    if (
-                        isinstance(refusal, Duplicate)
-                        and refusal.task
-                        and (accept_duplicates or _is_delivered(item.task, existing.get(refusal.task)))
-                    ):
-                        ids.append(refusal.task)
-                        targets |= _target_of(item.task, refusal.task)
-                    else:
-                        report.refused(refusal, item)
+                if result.problem is None:
+                    continue
+                refusal = error_from(result.problem)
+                existing = duplicates.get(refusal.task or "") if isinstance(refusal, Duplicate) else None
+                if existing and existing.is_out_of_reach:
+                    out_of_reach.append(OutOfReach(item.task, existing))
+                elif existing and (accept_duplicates or _is_delivered(item.task, existing)):
+                    ids.append(existing.id)
+                    targets |= _target_of(item.task, existing.id)
+                else:
+                    report.refused(refusal, item)
             count += len(ids)
             if ids and (return_tasks or report.lists_tasks):
                 found = await client.tasks_by_id(ids)
@@ -384,7 +409,7 @@ async def submit(
                 report.added(added)
             report.advance(len(batch))
     report.finish(count)
-    return Added(tasks, ExitCode.FAILED if report.refusals else ExitCode.DONE, targets)
+    return Added(tasks, ExitCode.FAILED if report.refusals else ExitCode.DONE, targets, out_of_reach)
 
 
 def _target_of(request: TaskCreate, task_id: str) -> dict[str, str]:
@@ -413,29 +438,9 @@ async def _submit_one(
     try:
         task = await client.submit(item.task)
     except AriaClusterError as error:
-        if item.task.copies and isinstance(error, Duplicate) and error.task:
-            task = await client.edit(error.task, TaskPatch(copies=item.task.copies))
-            output.note(
-                f"This download is already in the list ({task.id}). Its number of copies is now: {task.copies}."
-            )
-            return Added([task], ExitCode.DONE, _target_of(item.task, task.id))
-        if accept_duplicates and isinstance(error, Duplicate) and error.task:
-            output.note("This download is already in the list.")
-            return Added([await client.task(error.task)], ExitCode.DONE, _target_of(item.task, error.task))
-        if (
-            item.task.deliver_to
-            and isinstance(error, Duplicate)
-            and error.task
-            and _is_delivered(item.task, task := await client.task(error.task))
-        ):
-            output.note(f"The file is already at {', '.join(locations(task))}")
-            if output.format == "ndjson":
-                output.record(task)
-            return Added([task], ExitCode.DONE)
+        if isinstance(error, Duplicate) and error.task:
+            return await _handle_duplicate(client, item, output, error, accept=accept_duplicates)
         output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
-        if isinstance(error, Duplicate) and error.task and output.for_people:
-            place = ", ".join(locations(await client.task(error.task)))
-            output.note(f"The file is at {place}" if place else f"To follow it: ariacluster watch {error.task}")
         return Added([], exit_code(error))
     if task.unsynced and output.for_people:
         output.note("This node works on its own right now. The cluster takes the download over later.", style="dim")
@@ -449,15 +454,36 @@ async def _submit_one(
     return Added([task], ExitCode.DONE)
 
 
-def _is_delivered(request: TaskCreate, existing: TaskResource | None) -> bool:
+async def _handle_duplicate(
+    client: NodeClient, item: TaskRequest, output: Output, error: Duplicate, *, accept: bool
+) -> Added:
+    """Let the existing task stand in for the request if it can, or else print the error."""
+    task = await client.task(error.task or "")
+    if item.task.copies:
+        task = await client.edit(task.id, TaskPatch(copies=item.task.copies))
+        output.note(f"{task.name} is already in the list. Its number of copies is now: {task.copies}.")
+        return Added([task], ExitCode.DONE, _target_of(item.task, task.id))
+    if task.is_out_of_reach:
+        return Added([], ExitCode.DONE, out_of_reach=[OutOfReach(item.task, task)])
+    if accept:
+        output.note("This download is already in the list.")
+        return Added([task], ExitCode.DONE, _target_of(item.task, task.id))
+    places = ", ".join(locations(task))
+    if _is_delivered(item.task, task):
+        output.note(f"The file is already at {places}")
+        if output.format == "ndjson":
+            output.record(task)
+        return Added([task], ExitCode.DONE)
+    output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
+    output.note(f"The file is at {places}" if places else f"To follow it: ariacluster watch {task.id}")
+    return Added([], exit_code(error))
+
+
+def _is_delivered(request: TaskCreate, existing: TaskResource) -> bool:
     """Return whether the node that a duplicate asks for has its files already, so that nothing is left to do."""
-    return (
-        existing is not None
-        and existing.is_settled
-        and any(
-            request.deliver_to in (place.node.id, place.node.name) and place.online and not place.surplus
-            for place in existing.locations
-        )
+    return existing.is_settled and any(
+        request.deliver_to in (place.node.id, place.node.name) and place.online and not place.surplus
+        for place in existing.locations
     )
 
 
@@ -533,9 +559,8 @@ def _with_hint(error: AriaClusterError) -> AriaClusterError:
     """Return the error with a hint at `--force` if the task is a duplicate."""
     if not isinstance(error, Duplicate):
         return error
-    text = error.detail if error.task is None or error.task in error.detail else f"{error.detail} ({error.task})"
     # The node's message may mention the API field `force`, which is the option `--force` here.
-    text, replaced = re.subn(r"(?<![-\w])force\b", "--force", text)
+    text, replaced = re.subn(r"(?<![-\w])force\b", "--force", error.detail)
     return Duplicate(text if replaced else f"{text} Use --force to add it anyway.", field=error.field, task=error.task)
 
 
@@ -556,7 +581,7 @@ def _request_for(source: str, common: TaskCreate) -> TaskRequest:
     """Return the task for a link, or for a .torrent or Metalink file on this machine."""
     kind = _document_kind(source)
     if kind is None:
-        if not find_links(source) and Path(source).is_file():
+        if not _is_link(source) and Path(source).is_file():
             raise typer.BadParameter(
                 f"{source} is a local file. To add the links in it, use `--input-file {source}`.", param_hint="URL"
             )
@@ -576,7 +601,14 @@ def _request_for(source: str, common: TaskCreate) -> TaskRequest:
 
 def _document_kind(source: str) -> str | None:
     """Return `torrent` or `metalink` for the name of such a file, else None."""
-    return None if find_links(source) else DOCUMENTS.get(Path(source).suffix.lower())
+    return None if _is_link(source) else DOCUMENTS.get(Path(source).suffix.lower())
+
+
+def _is_link(source: str) -> bool:
+    """Return whether an argument is a link. Without a scheme, it is a path if its first part is a folder here."""
+    if with_scheme(source) != source:
+        return not os.path.isdir(source.partition("/")[0])
+    return bool(find_links(source))
 
 
 def requests_from_list(text: str, path: str, common: TaskCreate) -> list[TaskRequest]:

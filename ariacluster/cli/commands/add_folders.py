@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from ariacluster.cli.commands.add_again import OutOfReach
 from ariacluster.cli.commands.add_models import HubLinks, read_saved_token
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.group_view import change_lines, describe_files, listing_spinner, note_odd_entries, preview_lines
@@ -46,6 +47,7 @@ class GroupAdder:
     tasks: list[TaskResource] = field(default_factory=list)
     targets: dict[str, str] = field(default_factory=dict)
     """By task id: where the request wants the files, as in `deliver_to`."""
+    out_of_reach: list[OutOfReach] = field(default_factory=list)
     previews: list[GroupPreview] = field(default_factory=list)
     code: int = ExitCode.DONE
 
@@ -69,7 +71,7 @@ class GroupAdder:
 
     async def add_list(self, client: NodeClient, name: str, text: str, defaults: TaskCreate) -> None:
         try:
-            await self._send(client, GroupCreate(name=name, text=text, defaults=defaults))
+            await self.send(client, GroupCreate(name=name, text=text, defaults=defaults))
         except AriaClusterError as error:
             self.output.problem(error, arguments=ARGUMENTS | {"name": "--as-folder", "out": "--as-folder"})
             self.code = exit_code(error)
@@ -96,7 +98,7 @@ class GroupAdder:
                 request = replace(request, listing=preview.listing)
             if task.options.get(PAUSE_METADATA) == "true":
                 raise InvalidInput("`--choose-files` is for torrents. For a folder, use `--dry-run` and `--include`.")
-            await self._with_token(partial(self._send, client), request, link)
+            await self._with_token(partial(self.send, client), request, link)
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:
                 raise  # the other links would fail, too
@@ -148,13 +150,17 @@ class GroupAdder:
         advice = f"run `ariacluster sync {preview.group}`" if preview.group else "add it again with `--recursive`"
         raise InvalidInput(f"This is {found}. To download it, {advice}.{page}")
 
-    async def _send(self, client: NodeClient, request: GroupCreate) -> None:
+    async def send(self, client: NodeClient, request: GroupCreate) -> None:
+        """Add or preview a group, and print the result."""
         output = self.output
         with listing_spinner(output):
             result = await (client.preview_group(request) if self.dry_run else client.add_group(request))
         note_odd_entries(output, result.changes)
         if isinstance(result, GroupPreview):
             await self._report_preview(client, request, result)
+            return
+        if result.task.is_out_of_reach:
+            self.out_of_reach.append(OutOfReach(request, result.task))
             return
         # Several links may lead to one group, as the parts of a split file do.
         self.tasks = [*(task for task in self.tasks if task.id != result.task.id), result.task]

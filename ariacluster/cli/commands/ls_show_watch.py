@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command
@@ -140,12 +141,13 @@ async def show(
     async with invocation.client() as client:
         targets = await select(output, client, selection, applies=lambda task: files is None or task.group)
         first_id = next(iter(targets), None)
+        explained: set[str] = set()
 
         async def show_one(task_id: str) -> object:
             if output.for_people and task_id != first_id:
                 output.lines([Text()])
             if files is None:
-                return await _print_details(output, client, task_id)
+                return await _print_details(output, client, task_id, explained)
             if output.for_people and not selection.is_single:
                 output.sentence(Text(plain(targets[task_id]), style="bold"))
             return await _print_files(output, client, task_id, "" if files == "all" else files)
@@ -155,15 +157,19 @@ async def show(
     return code
 
 
-async def _print_details(output: Output, client: NodeClient, task_id: str) -> TaskResource:
-    """Print a task and return it. With `-o json`, only return it."""
+async def _print_details(output: Output, client: NodeClient, task_id: str, explained: set[str]) -> TaskResource:
+    """Print a task and return it. With `-o json`, only return it. `explained` collects the reasons about offline nodes."""
     task = await client.task(task_id)
     if task.locations:
         with suppress(AriaClusterError):
             await client.files(task.id)  # This makes the node look whether they are still there.
         task = await client.task(task.id)
     if output.for_people:
-        details = task_details(task, output.width, datetime.now(UTC), live=await _live_details(client, task))
+        shown = task
+        if task.is_out_of_reach:  # Once is enough, because each location says that it is offline.
+            shown = replace(task, reason="") if task.reason in explained else task
+            explained.add(task.reason)
+        details = task_details(shown, output.width, datetime.now(UTC), live=await _live_details(client, task))
         output.lines([*details, *await _group_files(client, task)])
     elif output.format == "ndjson":
         output.record(task)

@@ -85,12 +85,23 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     """
     for other in state.duplicates_of(spec):
         if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
-            return Refusal("duplicate", message_about(other, "refused.duplicate", state=other.state), other.id)
+            shown = _within_reach(state, other, spec)
+            return Refusal("duplicate", message_about(shown, "refused.duplicate", state=shown.state), shown.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
         is_reusable = other.result and other.result.file_count == 1 and request_of(other.spec) == request_of(spec)
         if is_reusable and other.validator and copies_with_files(other, folders_of(state.members)):
             return "" if any(map(is_document, spec.urls)) else other.id
     return ""
+
+
+def _within_reach(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:
+    """Return the duplicate to tell the user about. If its node is offline, the file may have been downloaded again."""
+    folders = folders_of(state.members)
+    for task in (duplicate, *islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)):
+        holders = [folders[copy.folder] for copy in copies_with_files(task, folders)]
+        if task.result is None or not all(folder.is_lost or folder.members[0].vote_released for folder in holders):
+            return task
+    return duplicate
 
 
 def request_of(spec: TaskSpec) -> object:

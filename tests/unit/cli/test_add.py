@@ -14,6 +14,7 @@ from ariacluster.domain.task import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.problems import Problem
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
+from ariacluster_node.state.commands import MarkLost
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.servers.torrent import bencode, padded
@@ -82,11 +83,11 @@ async def test_duplicate_shows_the_existing_task(site: ServedSite, api: ServedAp
     first = site.tasks()[0].id
     for arguments in (["http://o/x"], ["http://o/x", "http://o/y"]):
         ran = await run("add", *arguments)
-        assert ran.code == 1 and first in ran.err and ran.err.count("Set `--force` to add it anyway.") == 1
+        assert ran.code == 1 and "this file as x (" in ran.err and ran.err.count("Set `--force` to add it anyway.") == 1
     known = msgspec.json.decode((await run("add", "http://o/x", "-o", "json")).err, type=Problem)
     assert (known.code, known.task) == ("duplicate", first)
     api.faults = [Duplicate("It is fetched already.", task=first)]
-    assert (await run("add", "http://o/x")).err.count(f"({first}) Use --force to add it anyway.") == 1
+    assert (await run("add", "http://o/x")).err.count("already. Use --force to add it anyway.") == 1
     assert (await run("add", "http://o/x", "--force")).code == 0
     assert [task.name for task in site.tasks()] == ["x", "y", "x"]
 
@@ -205,3 +206,29 @@ async def test_errors_hide_the_secrets_of_a_link(run: Run, url: str) -> None:
     for command in (["add"], ["add", "-o", "json"], ["rm"], ["rm", "-o", "json"], ["status"], []):
         ran = await run(*command, url)
         assert ran.code and "hunter2" not in ran.out + ran.err, command
+
+
+async def test_file_on_an_offline_node_is_offered_again(
+    site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nas = (await site.add("nas")).me.id
+    for task in await site.put("pending", "pending", node="nas"):
+        await site.complete(task, node="nas")
+    await site.stop("nas")
+    await site.commit(MarkLost(nas, 1))
+    links = [task.url for task in site.tasks()]
+    for arguments in (["--watch", links[0]], ["--watch", *links], links):
+        ran = await run("add", *arguments)
+        assert (ran.code, ran.out) == (1, "") and ran.err.count("on nas, which is offline") == 1
+    assert f"ariacluster add --force --deliver-to alpha {' '.join(links)}\n" in ran.err
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("ariacluster.cli.commands.add_again.confirm", lambda question: True)
+    assert (await run("add", links[0])).code == 0
+    assert [task.deliver_to for task in site.tasks()] == [None, None, "alpha"]
+    assert "ariacluster watch" in (await run("add", links[0])).err, "the new download, not the one out of reach"
+
+
+async def test_link_without_scheme_is_no_local_file(site: ServedSite, run: Run) -> None:
+    assert (await run("add", "--paused", "example.org/a.torrent")).code == 0
+    assert [task.url for task in site.tasks()] == ["https://example.org/a.torrent"]
+    assert "Can't read debian.torrent" in (await run("add", "debian.torrent")).err

@@ -129,3 +129,16 @@ async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, mo
     assert [task.spec.deliver_to for task in site.leader().replica.state.tasks.values()] == [beta.id]
     assert (await run("settings", "deliver_to=here")).code == 0
     assert site.leader().replica.state.settings.deliver_to == beta.id
+
+
+async def test_offline_node_is_explained_once(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    beta = (await site.add("beta")).me.id
+    tasks = await site.put("pending", "pending", node="beta")
+    for task in tasks:
+        await site.complete(task, node="beta")
+    await site.stop("beta")
+    await site.commit(MarkLost(beta, 1))
+    monkeypatch.setenv("COLUMNS", "120")
+    listed = (await run("ls")).out
+    assert (listed.count("which is offline"), listed.count("[1]")) == (1, 3)
+    assert (await run("show", *tasks)).out.count("which is offline") == 1
