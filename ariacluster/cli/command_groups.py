@@ -6,6 +6,8 @@ imported when a command runs.
 
 import importlib
 import inspect
+import io
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
@@ -16,6 +18,7 @@ import typer.main
 from typer.core import TyperCommand, TyperGroup
 
 from ariacluster.cli.safe_text import hide_secrets
+from ariacluster.line_breaks import wrapped_for
 
 if TYPE_CHECKING:
     from ariacluster.cli.output import Output
@@ -121,9 +124,12 @@ class GroupWithSuggestions(TyperGroup):
         try:
             return super().invoke(ctx)
         except Exception as error:
-            if hasattr(error, "message"):  # Typer doesn't export the class of its usage errors
-                error.message = hide_secrets(error.message)
-            raise
+            if not (hasattr(error, "message") and hasattr(error, "show") and hasattr(error, "exit_code")):
+                raise  # Typer doesn't export the class of its usage errors.
+            error.message = hide_secrets(error.message)
+            error.show(text := io.StringIO())
+            sys.stderr.write(wrapped_for(sys.stderr, text.getvalue()))
+            raise typer.Exit(error.exit_code) from None
 
 
 Work = Callable[..., Awaitable[int | None]]

@@ -12,6 +12,7 @@ from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import hide_secrets, json_safe, plain
+from ariacluster.cli.tables_and_bars import wrap_words
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.problems import problem_of
 
@@ -72,8 +73,8 @@ class Output:
         self.out.flush()
 
     def sentence(self, text: Text) -> None:
-        """Print a line that the terminal may wrap."""
-        self.console.print(text, soft_wrap=True)
+        """Print a line, wrapped between its words."""
+        _print_wrapped(self.console, text)
         self.out.flush()
 
     def document(self, value: Any) -> None:
@@ -95,7 +96,7 @@ class Output:
 
     def say(self, sentence: str, *, style: str = "") -> None:
         """Print to `err`, for people and scripts."""
-        self.err_console.print(Text(plain(sentence), style=style), soft_wrap=True)
+        _print_wrapped(self.err_console, Text(plain(sentence), style=style))
         self.err.flush()
 
     def problem(
@@ -120,10 +121,11 @@ class Output:
             return
         line = Text("error: ", style="bold red")
         option = _option_of(error.field or "", {**self.arguments, **(arguments or {})})
-        for name in filter(None, [*about.values(), option]):
+        subjects = [name for name in about.values() if not error.detail.startswith(f"{name} ")]
+        for name in filter(None, [*subjects, option]):
             line.append(f"{plain(name)}: ", style="default")
         line.append(plain(hide_secrets(error.detail)), style="red")
-        self.err_console.print(line, soft_wrap=True)
+        _print_wrapped(self.err_console, line)
         if error.message == "auth.token_needed":
             self.say(TOKEN_ADVICE)
         if error.code == "not_enough_space":
@@ -134,6 +136,11 @@ class Output:
         ascii_only = (stream.encoding or "").lower().replace("-", "") != "utf8"
         stream.write(json_safe(encoded, ascii_only=ascii_only) + "\n")
         stream.flush()
+
+
+def _print_wrapped(console: Console, text: Text) -> None:
+    for line in [text] if console.width == PIPE_WIDTH else wrap_words(text, console.width):
+        console.print(line, soft_wrap=True)
 
 
 def _option_of(field: str, arguments: Mapping[str, str]) -> str:

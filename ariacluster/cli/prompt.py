@@ -13,6 +13,7 @@ import typer
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.line_breaks import wrapped_for
 
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Don't ask for confirmation.")]
 
@@ -58,7 +59,7 @@ def _read_answer(question: str) -> str:
     """Ask on stderr, and return the line that the user enters."""
     # Blocking the event loop is fine: nothing else runs.
     with _interruptible():
-        sys.stderr.write(question)
+        sys.stderr.write(wrapped_for(sys.stderr, question.rstrip()) + " ")
         sys.stderr.flush()
         try:
             text = sys.stdin.readline()

@@ -9,6 +9,7 @@ from rich.console import Console
 from rich.text import Text
 
 from ariacluster.cli.safe_text import elide, plain
+from ariacluster.line_breaks import line_starts
 
 GAP = "  "
 
@@ -57,14 +58,11 @@ def table(
     lines = []
     if titles:
         heads = [Cell(column.title, "dim") for column in columns]
-        lines.append(_line(heads, columns, widths, gap))
+        lines.append(_line(heads, columns, widths, gap, width))
     for row, note in zip_longest(rows, notes):
-        lines.extend(_line(part, columns, widths, gap) for part in _wrap(row, widths))
+        lines.extend(_line(part, columns, widths, gap, width) for part in _wrap(row, widths))
         if note and note.text:
             lines.extend(indent_wrapped(Text(" " * widths[0] + gap), Text(plain(note.text), style=note.style), width))
-    for line in lines:
-        line.rstrip()
-        line.truncate(width)
     return lines
 
 
@@ -103,7 +101,7 @@ def _wrap(row: Row, widths: dict[int, int]) -> list[Row]:
     return list(zip_longest(*(parts(cell, widths.get(i)) for i, cell in enumerate(row)), fillvalue=Cell("")))
 
 
-def _line(row: Row, columns: Sequence[Column], widths: dict[int, int], gap: str) -> Text:
+def _line(row: Row, columns: Sequence[Column], widths: dict[int, int], gap: str, max_width: int) -> Text:
     line = Text(no_wrap=True, end="")
     last = max(widths, default=-1)
     for position, width in widths.items():
@@ -117,19 +115,27 @@ def _line(row: Row, columns: Sequence[Column], widths: dict[int, int], gap: str)
             line.append("" if position == last else blank)
         if position != last:
             line.append(gap)
+    line.rstrip()
+    line.truncate(max_width)
     return line
 
 
+def wrap_words(text: Text, width: int) -> list[Text]:
+    """Return a sentence in lines of `width` cells. A longer link, path or command stays whole; see `line_starts`."""
+    lines = list(text.divide(line_starts(text.plain, width)))
+    for line in lines:
+        line.rstrip()
+    return lines
+
+
 def indent_wrapped(head: Text, body: Text, width: int) -> list[Text]:
-    """Return `head` and `body` side by side; further lines of `body` are indented."""
-    indent = head.cell_len
-    parts = body.wrap(_MEASURE, max(20, width - indent), overflow="fold")
-    for part in parts:
-        part.rstrip()
-    return [
-        Text("", no_wrap=True, end="").append_text(head if i == 0 else Text(" " * indent)).append_text(part)
-        for i, part in enumerate(parts)
-    ]
+    """Return `head` and `body` side by side; further lines of `body` are indented, as far as they then fit."""
+    first, *others = wrap_words(body, max(20, width - head.cell_len))
+    lines = [Text.assemble(head, first, no_wrap=True, end="")]
+    for part in others:
+        indent = min(head.cell_len, width - part.cell_len)
+        lines.append(Text.assemble(" " * indent, part, no_wrap=True, end=""))
+    return lines
 
 
 def flow(pieces: Sequence[Text], width: int, *, indent: int = 0, gap: str = "   ") -> list[Text]:

@@ -13,6 +13,7 @@ from ariacluster import node_settings
 from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, CommandWithSections, program
 from ariacluster.cli.node_options import ConfigOption, given_settings, with_node_options
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
+from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import Settings
 from ariacluster_node import terminal_messages
 from ariacluster_node.node import Node
@@ -77,7 +78,7 @@ def main() -> None:
     try:
         app(prog_name=os.environ.get(PROGRAM_NAME_VARIABLE, "ariacluster-node"))
     except StartFailed as error:
-        sys.stderr.write(f"error: {error.detail}\n")
+        sys.stderr.write(wrapped_for(sys.stderr, f"error: {error.detail}\n"))
         sys.exit(_exit_code(error))
     except FatalError as error:
         log.error("node failed", reason=error.detail)

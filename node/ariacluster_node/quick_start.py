@@ -17,6 +17,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import TEMPORARY_NODE
 
 HELP = """\
@@ -135,7 +136,7 @@ def main(arguments: Sequence[str]) -> int:
             _replace_process(asyncio.run(_add_command(running[0], for_add)))
         return asyncio.run(_until_signal(for_node, for_add, Output()))
     except (Failed, NodeEnded) as error:
-        sys.stderr.write(f"{error}\n")
+        sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code
     except KeyboardInterrupt:
         return ExitCode.INTERRUPTED

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
+from ariacluster.line_breaks import wrapped_for
 from ariacluster.messages import to_text
 from ariacluster.node_settings import Settings
 from ariacluster.time_zones import to_datetime
@@ -62,5 +63,5 @@ def print_now(text: str) -> None:
 
 def write(text: str) -> None:
     """Print to standard error, as the log does."""
-    sys.stderr.write(printable(text))
+    sys.stderr.write(wrapped_for(sys.stderr, printable(text)))
     sys.stderr.flush()

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from ariacluster.domain.errors import StartFailed
+from ariacluster.line_breaks import wrapped_for
 
 NICENESS = 3
 """The node's own work comes before that of the web app."""
@@ -103,7 +104,7 @@ def main() -> None:
         threading.Thread(target=_end_with_parent, args=[options.socket_path], daemon=True).start()
         run(options)
     except StartFailed as error:
-        sys.stderr.write(f"error: {error.detail}\n")
+        sys.stderr.write(wrapped_for(sys.stderr, f"error: {error.detail}\n"))
         sys.exit(1)
 
 

@@ -22,6 +22,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.address import LOCAL, configured_url, is_node
 from ariacluster.client.local_nodes import RunningNode
 from ariacluster.domain.errors import ConfigError, InvalidInput
+from ariacluster.line_breaks import wrapped_for
 
 Target = Annotated[
     str,
@@ -70,7 +71,7 @@ async def join(
     try:
         await with_temporary_node(quiet_arguments, join_with)
     except NodeEnded as error:
-        sys.stderr.write(f"{error}\n")
+        sys.stderr.write(wrapped_for(sys.stderr, f"{error}\n"))
         return error.exit_code
     sys.stdout.flush()
     up = own_command("up", *arguments)
