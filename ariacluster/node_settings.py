@@ -6,6 +6,7 @@ import os
 import re
 import tomllib
 from collections.abc import Container, Iterable, Mapping
+from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -413,8 +414,10 @@ def parse_join_target(text: str) -> tuple[str, str]:
     People also paste the whole command of an invitation, or the URL of a node's API. Raises `ConfigError`.
     """
     words = [word.strip("'\"`") for word in text.split()]
-    if "join" in words[:-1]:
-        words = [words[words.index("join") + 1]]
+    for word, following in pairwise(words):
+        if word in ("join", "--join"):
+            words = [following]
+            break
     target = " ".join(words).removeprefix("http://").rstrip("/")
     address, _, code = join_address(target).partition("/") if target else ("", "", "")
     return address, code

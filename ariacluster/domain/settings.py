@@ -102,9 +102,12 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     notify: Annotated[
         str, Setting("where to send notifications: https://, ntfy:// or mailto:// URLs", "text", is_sensitive=True)
     ] = ""
-    notify_on: Annotated[str, Setting("kinds of events that cause a notification", "text", is_sensitive=True)] = (
-        "task_completed,task_failed,node_lost"
-    )
+    notify_on: Annotated[
+        str,
+        Setting(
+            "kinds of events that cause a notification; setting notify adds node_problem", "text", is_sensitive=True
+        ),
+    ] = "task_completed,task_failed,node_lost"
     origin_connections: Annotated[
         int, Setting("connections of all nodes to each server; 0: unlimited", most=1_000_000)
     ] = 0

@@ -678,6 +678,11 @@ class InvitationResource(msgspec.Struct, frozen=True, kw_only=True):
     code: str
     expires_at: datetime
 
+    @property
+    def install_command(self) -> str:
+        """The command for a machine without a node. It starts one that outlasts the terminal and a restart."""
+        return self.command.replace("ariacluster join ", "ariacluster service install --join ", 1)
+
 
 class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
     """The effects of `POST /cluster/recover`, in sentences for the user. `confirm`: value that the request must

@@ -39,6 +39,10 @@ from ariacluster_node.system.clock import Clock
 
 DEFAULTS = ClusterSettings()
 
+FIRST_NOTIFY_ON = f"{DEFAULTS.notify_on},node_problem"
+"""The events for the first target of notifications, which include a full disk. The default itself can't change, because it is
+a part of the stored format."""
+
 HIDDEN = "***"
 """Users see this in place of `hf_token`. A patch with this value keeps the token."""
 
@@ -90,6 +94,9 @@ class SettingsService:
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
             changed = _patched(current, patch, self._credentials)
+            is_first_target = bool(changed.notify) and not current.notify
+            if is_first_target and patch.notify_on is msgspec.UNSET and current.notify_on == DEFAULTS.notify_on:
+                changed = msgspec.structs.replace(changed, notify_on=FIRST_NOTIFY_ON)
             if any(value is not msgspec.UNSET for value in (patch.slow_mode, patch.slow_hours, patch.time_zone)):
                 now = self._clock.now()
                 mode = settings_at(current, now).slow_mode if patch.slow_mode is msgspec.UNSET else changed.slow_mode

@@ -1,4 +1,4 @@
-"""The values that you copy from the page "Connect a program" work in real calls to real nodes."""
+"""The values that you copy from "Connect a program" in the settings work in real calls to real nodes."""
 
 import ssl
 import xmlrpc.client
@@ -60,13 +60,13 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
             await expect(page.locator(".ac-warning")).to_contain_text(["its own machine", "on different machines"])
             await expect(page.get_by_text("Enter the --rpc-secret")).to_be_visible()
             assert await tab.violations() == []
-            await page.get_by_role("link", name="Open settings").click()
-            await page.get_by_label("Save finished files on").fill(other.name)
+            await page.get_by_role("button", name="Change setting").click()
+            await expect(page.get_by_label("Save to")).to_be_focused()
+            await page.get_by_label("Save to").select_option(other.name)
             await page.get_by_text("Advanced").click()
             await page.locator("[name=path_aliases]").fill("/mnt/media")
             await page.get_by_role("button", name="Save").click()
             await expect(page.get_by_role("button", name="Save")).to_have_count(0)
-            await page.get_by_role("link", name="Connect a program").first.click()
             await page.get_by_role("button", name="Edit seeding").click()
             await page.get_by_label("Seed until ratio").fill("1")
             await page.get_by_label("Seeding time").fill("2 h")

@@ -28,8 +28,8 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             for tab in (page, editing):
                 await tab.goto(watched.url, wait_until="commit")
             steps = page.get_by_role("region", name="First steps")
-            await expect(steps).to_contain_text(f"ariacluster join {own.address}", timeout=LOAD_TIMEOUT_MS)
-            await expect(steps).to_contain_text(f"{own.port}/jsonrpc")
+            await expect(steps).to_contain_text("Each file stays on the node", timeout=LOAD_TIMEOUT_MS)
+            await expect(steps.get_by_role("button", name="Set a password")).to_be_visible()
             await expect(page.locator(".ac-legend")).to_have_text(other.name)
             await expect(page.locator(".ac-chart-empty")).to_have_count(0)
             assert await watched.violations() == []
@@ -40,7 +40,7 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             await page.locator("dialog button[type=submit]").click()
             await expect(page.locator(".ac-download-row")).to_have_count(3)
             await expect(steps).to_have_count(0)
-            await page.keyboard.type("gi")
+            await page.locator(".ac-statistics").scroll_into_view_if_needed()
             await expect(page.locator(".ac-days-scale small").last).to_have_text("0 B")
             watched.clean()
 
@@ -49,13 +49,13 @@ async def test_first_visit_and_failure_of_its_node(tmp_path: Path) -> None:
             await editing.get_by_role("link", name="Settings").click()
             await editing.locator("[name=speed_limit]").fill("7 MB/s")
 
-            await page.evaluate("""Object.assign(localStorage, {"ac-theme": "dark", "ac-palette": '"forest"'})""")
+            await page.evaluate("localStorage.setItem('ac-theme', 'dark')")
             await page.evaluate("document.cookie = 'ariacluster_language=de'; document.cookie")
-            await watched.open("/statistics")
+            await watched.open("/activity")
             await own.kill()
             notice = f"{own.name} ist offline. Du bist jetzt auf node"
             await expect(page.locator(".ac-toast")).to_contain_text(notice, timeout=LOAD_TIMEOUT_MS)
-            await expect(page.locator("html[data-theme=dark][data-palette=forest]")).to_be_attached()
+            await expect(page.locator("html[data-theme=dark]")).to_be_attached()
             await expect(page.locator(".ac-problem")).to_contain_text("von vorn begonnen")
             _, [event, *_] = await leader.get("/history?kind=task_restarted")
             assert event["node_name"] == own.name

@@ -1,4 +1,4 @@
-"""How the list and the dashboard look: columns, groups, small screens, colors, motion, and the page before its scripts."""
+"""How the list and the dashboard look: columns, groups, small screens, statistics, motion, and the page before its scripts."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -85,8 +85,8 @@ async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     await watched.open("/")
     assert (await box(page.locator(".ac-download-row")))["y"] < (await box(page.locator(".ac-chart")))["y"]
     await page.wait_for_function("document.getAnimations().length === 0")  # an endless one costs a third of a core
-    await page.locator(".ac-kpi-note a").click()
-    await expect(page.locator(".ac-filter[aria-pressed=true]")).to_contain_text("Failed")
+    await page.locator(".ac-attention a").click()
+    await expect(page.locator(".ac-filter[aria-pressed=true]")).to_contain_text("Needs attention")
     assert (await box(page.locator("[data-task]")))["y"] < 180
     await page.locator("[data-task] input").first.check()
     await page.get_by_role("button", name="Select page").click()
@@ -100,7 +100,7 @@ async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: Bus
     await page.clock.set_system_time("2001-01-01")  # ages must not depend on the clock of the browser
     await watched.open("/downloads")
     await expect(page.get_by_role("columnheader")).to_contain_text(["Name", "Progress", "Speed", "Time left", "Node"])
-    await expect(page.locator(".ac-leader")).to_have_text(f"Leader: {cluster.nodes[0].me.name}")
+    await expect(page.locator(".ac-page")).not_to_contain_text("Leader")
     await cluster.site.stop(cluster.nodes[1].me.name)  # the clock stands still, so its downloads stay there
     await expect(page.get_by_text(f"{cluster.nodes[1].me.name} is offline; last known progress").first).to_be_visible()
     recent, older = cluster.ids("downloading")[0], cluster.ids("failed")[0]
@@ -134,22 +134,14 @@ async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
 
 
 @pytest.mark.slow
-async def test_color_themes_are_readable_and_remembered(watched: Watched, cluster: BusySite) -> None:
+async def test_statistics_load_when_they_come_into_view(watched: Watched, cluster: BusySite) -> None:
     await cluster.record_a_year()
-    page = await watched.open("/settings")
-    await page.emulate_media(reduced_motion="reduce")
-    await page.get_by_role("radio", name="Forest").check()
-    await watched.open("/statistics?by=tags&span=365")
-    await expect(page.locator("html")).to_have_attribute("data-palette", "forest")
+    page = await watched.open("/statistics?by=tags&span=365")
+    await expect(page.locator(".ac-download-row").first).to_be_visible()
+    await expect(page.locator(".ac-totals")).to_have_count(0)
+    await page.locator(".ac-statistics").scroll_into_view_if_needed()
     await expect(page.locator(".ac-totals bdi")).to_have_text(["kind=linux", "kind=media"])
     _, lte = cluster.nodes[0].usage.statistics().uplinks
     await expect(page.locator(".ac-uplinks")).to_contain_text(f"{format_size(lte.used)} of 5.00 TB")
-    backgrounds = set()
-    for theme in ("light", "dark"):
-        for palette in ("ocean", "forest", "sunset", "orchid"):
-            look = {"theme": theme, "palette": palette}
-            await page.evaluate("look => Object.assign(document.documentElement.dataset, look)", look)
-            backgrounds.add(await page.evaluate("getComputedStyle(document.documentElement).backgroundColor"))
-            assert await watched.violations() == [], look
-    assert len(backgrounds) == 8
+    assert await watched.violations() == []
     watched.clean()

@@ -68,12 +68,12 @@ async def open_link(page: Page, node: Node) -> None:
 
 async def lock(owner: Watched, node: Node) -> None:
     page = await owner.open("/settings")
-    await click(page, "Lock the cluster")
+    await click(page, "Set a password")
     await shows(owner, "This needs the owner")
     await open_link(page, node)
     await page.get_by_role("link", name="Settings").click()
-    await click(page, "Lock the cluster")
-    await shows(owner, "Check the machines")
+    await click(page, "Set a password")
+    await shows(owner, "Check the nodes")
     await expect(page.get_by_role("listitem")).to_contain_text("nas")
     await page.get_by_label("All of these are mine").check()
     await type_new_password(page, FIRST)
@@ -117,10 +117,10 @@ async def test_owner_joins_a_locked_cluster_and_lands_on_its_login(node: Node, t
             await open_link(page, laptop)
             await page.get_by_role("link", name="Nodes").first.click()
             await click(page, "Join a cluster")
-            await page.get_by_label("Machine or invitation").fill(node.address)
+            await page.get_by_label("Node or invitation").fill(node.address)
             await click(page, "Join")
             await expect(page.get_by_role("alert")).to_contain_text("invitation")
-            await page.get_by_label("Machine or invitation").fill(invitation.command)
+            await page.get_by_label("Node or invitation").fill(invitation.command)
             await click(page, "Join")
             await expect(page.get_by_role("dialog")).to_contain_text("The download moves along")
             await click(page, "Move and join")
@@ -145,7 +145,7 @@ async def test_node_outside_a_locked_cluster_says_why_and_takes_an_invitation(no
             await open_link(tab.page, pi)
             await expect(tab.page.locator(".ac-empty").first).to_contain_text("needs an invitation")
             await click(tab.page, "Join a cluster")
-            await tab.page.get_by_label("Machine or invitation").fill(invitation.command)
+            await tab.page.get_by_label("Node or invitation").fill(invitation.command)
             await click(tab.page, "Join")
             await expect(tab.page.get_by_role("heading", name="Log in")).to_be_visible(timeout=30_000)
     finally:
@@ -156,7 +156,7 @@ async def test_node_outside_a_locked_cluster_says_why_and_takes_an_invitation(no
 async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
     url = f"http://127.0.0.1:{node.ui_port}"
     async with chromium() as browser, visiting(browser, url) as owner, visiting(browser, url, theme="dark") as other:
-        await other.open("/nodes?sort=cpu")
+        await other.open("/nodes?from=bookmark")
         await lock(owner, node)
         await log_in(other.page, "a wrong guess")
         await expect(other.page.get_by_role("alert")).to_contain_text("password")
@@ -164,10 +164,10 @@ async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
         await create_and_revoke_token(owner, node)
 
         await log_in(other.page, FIRST)
-        await expect(other.page).to_have_url(f"{url}/nodes?sort=cpu")
-        await click(other.page, "Add a machine")
-        await shows(other, "Add a machine")
-        assert f"ariacluster join {node.address}/" in await copy(other.page, "Copy command")
+        await expect(other.page).to_have_url(f"{url}/nodes?from=bookmark")
+        await click(other.page, "Add a node")
+        await shows(other, "Add a node")
+        assert f"service install --join {node.address}/" in await copy(other.page, "Copy command")
 
         await click(owner.page, "Change password")
         await shows(owner, "Change password")

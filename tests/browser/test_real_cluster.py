@@ -215,7 +215,7 @@ async def lose_majority(page: Page, node: Node, others: list[Node]) -> None:
     await page.locator(".ac-sidebar").get_by_role("link", name="Downloads").click()
     row = page.locator("[data-task]", has_text="disk-0.iso")
     await expect(row.locator(".ac-td-status")).to_have_text("Node offline")
-    await expect(problems.get_by_role("button", name=re.compile("Copy ariacluster node rm node"))).to_be_visible()
+    await expect(problems.get_by_role("link", name="Remove node")).to_be_visible()
     await row.get_by_role("checkbox").check()
     await page.get_by_role("toolbar").get_by_role("button", name="Remove").click()
     await expect(page.locator(".ac-toast")).to_have_text(re.compile("^Nothing was changed"))
@@ -269,7 +269,6 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
         await leader.kill()
         new = await cluster.leader(timeout=20)
         await expect(leader_name).to_have_text(new.name)
-        await expect(page.locator(".ac-feed")).to_contain_text(f"{new.name} became leader")
         await expect(page.locator(".ac-problem")).to_contain_text(f"{leader.name} is offline.")
         await expect(page.locator(".ac-connection")).to_have_count(0)
 

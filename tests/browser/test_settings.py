@@ -77,13 +77,13 @@ async def test_relays_are_turned_off(cluster: BusySite, browser: Browser, tmp_pa
 @pytest.mark.slow
 async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
-        page = await watched.open("/settings")
+        page = await watched.open("/settings?program=extension")
         bookmarklet = await page.get_by_role("link", name="Add to Aria Cluster").get_attribute("href")
         assert bookmarklet
         async with page.expect_popup() as opened:
             await page.evaluate(bookmarklet.removeprefix("javascript:"))
         popup = await opened.value
-        await expect(popup.locator("textarea[name=text]")).to_have_value(f"{url}/settings")
+        await expect(popup.locator("textarea[name=text]")).to_have_value(f"{url}/settings?program=extension")
         assert popup.url == f"{url}/"
         watched.clean()
 
@@ -99,7 +99,7 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_
     ):
         profile.set_default_timeout(LOAD_TIMEOUT_MS)
         watched = Watched(profile.pages[0], url)
-        page = await watched.open("/settings")
+        page = await watched.open("/settings?program=extension")
         links = page.locator("textarea[name=text]")
         devtools = await profile.new_cdp_session(page)
         await devtools.send("Page.setRPHRegistrationMode", {"mode": "autoAccept"})

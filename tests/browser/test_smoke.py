@@ -26,6 +26,30 @@ HOSTILE = (
 
 UNFINISHED_TEXT = re.compile(r"\{[a-z_]+(:\w+)?\}|`|\b(undefined|null|NaN)\b|\b1 (downloads|nodes|files)\b")
 
+EVENTS = [
+    {
+        "seq": 10**6 + number,
+        "at": 0,
+        "icon": "info",
+        "kind": kind,
+        "task": task,
+        "to": task and f"/{task}",
+        "text": text,
+    }
+    for number, (kind, task, text) in enumerate(
+        (
+            ("task_submitted", "film", "Film was added."),
+            ("task_attempt_failed", "typo", "Typo failed on pi."),
+            ("task_attempt_failed", "film", "Film failed on nas."),
+            ("node_lost", None, "Pi is offline."),
+            ("task_completed", "film", "Film is done."),
+            ("node_lost", None, "Pi is offline."),
+            ("task_attempt_failed", "typo", "Typo failed on nas."),
+        )
+    )
+]
+"""Rows of Activity, the oldest first."""
+
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[BusySite]:
@@ -53,8 +77,7 @@ async def test_pages_are_accessible_and_free_of_errors(
             "/nodes",
             f"/nodes/{cluster.nodes[0].me.id}",
             "/activity",
-            "/statistics",
-            "/connect",
+            "/settings?program=sonarr",
             "/settings",
         ):
             page = await watched.open(path)
@@ -76,7 +99,15 @@ async def test_pages_are_accessible_and_free_of_errors(
 
 async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
+        await watched.page.set_viewport_size({"width": 1366, "height": 768})
         page = await watched.open("/")
+        await expect(page.locator(".ac-attention")).to_contain_text(f"{len(cluster.ids('failed'))} failed")
+        await expect(page.locator(".ac-problem")).to_be_visible()
+        await expect(page.locator(".ac-download-row").nth(4)).to_be_in_viewport(ratio=1)
+        await page.evaluate("rows => ariacluster.receive({type: 'history', rows})", EVENTS)
+        lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
+        await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
+        await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
         speed = page.locator(".ac-kpi-down .ac-kpi-number")
         before = await speed.text_content()
         await expect(speed).not_to_have_text(before or "")
@@ -84,7 +115,6 @@ async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: 
         await expect(leader).to_have_text(cluster.nodes[0].me.name)
         await cluster.elect(cluster.nodes[1])
         await expect(leader).to_have_text(cluster.nodes[1].me.name)
-        await expect(page.locator(".ac-feed")).to_contain_text("became leader")
         await expect(page.locator(".ac-problem")).to_contain_text(f"{cluster.nodes[3].me.name} is offline")
         await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
         await expect(page.locator("h1")).to_have_text("Settings")
@@ -92,11 +122,12 @@ async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: 
         await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
         await cluster.site.start(cluster.nodes[3].me.name)
         await expect(page.locator(".ac-problem")).to_have_count(0)
+        await expect(page.locator(".ac-dot-ok")).to_have_count(0)  # some downloads have failed
 
         await page.keyboard.press("g")
         await page.keyboard.press("n")
         await expect(page.locator("h1")).to_have_text("Nodes")
-        await page.locator("[aria-haspopup=menu]").first.click()
+        await page.get_by_role("article", name=cluster.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
         await page.keyboard.press("ArrowDown")
         await page.keyboard.press("Enter")
         await expect(page.get_by_role("dialog")).to_contain_text("Drain")
@@ -108,7 +139,8 @@ async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: 
             lambda: not any(member.drain_until for member in cluster.state.members.values()), "draining is undone"
         )
 
-        await page.locator(".ac-sidebar").get_by_role("button", name="Dark").click()
+        await page.locator(".ac-sidebar").get_by_role("link", name="Settings").click()
+        await page.get_by_role("button", name="Dark").click()
         await page.reload()
         assert await page.evaluate("document.documentElement.dataset.theme") == "dark"
         watched.clean()
@@ -116,8 +148,9 @@ async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: 
 
 async def test_lost_connections_are_reported_and_restored(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
-        page = await watched.open("/nodes?show=offline")
-        await expect(page.locator(".ac-node")).to_have_count(1)
+        page = await watched.open("/activity?show=failed")
+        chosen = page.locator(".ac-filter[aria-pressed=true]")
+        await expect(chosen).to_have_text("Failed")
         await cluster.api.stop()
         banner = page.locator(".ac-connection")
         await expect(banner).to_contain_text("reach the node")
@@ -131,8 +164,8 @@ async def test_lost_connections_are_reported_and_restored(cluster: BusySite, bro
         port = int(url.rpartition(":")[2])
         async with webapp(tmp_path, cluster.url, port=port):
             await expect(banner).to_have_count(0)
-            await expect(page.locator(".ac-node")).to_have_count(1)
-            assert page.url.endswith("/nodes?show=offline")
+            await expect(chosen).to_have_text("Failed")
+            assert page.url.endswith("/activity?show=failed")
         assert watched.outside == []
 
 
@@ -171,9 +204,9 @@ async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_p
         await page.locator(".ac-sidebar").get_by_role("link", name="Activity").click()
         await expect(page.locator("h1")).to_have_text("Activity")
         assert page.url == f"{outside}/activity"
-        await page.get_by_role("button", name="Leader").click()
+        await page.get_by_role("button", name="Failed").click()
         await page.reload()
-        await expect(page.get_by_role("button", name="Leader")).to_have_attribute("aria-pressed", "true")
+        await expect(page.get_by_role("button", name="Failed")).to_have_attribute("aria-pressed", "true")
         before = await page.evaluate("ariacluster.state.sequence")
         await page.wait_for_function(f"ariacluster.state.sequence > {before}")
         watched.clean()
@@ -207,11 +240,10 @@ async def test_user_chooses_a_language(cluster: BusySite, browser: Browser, tmp_
         await expect(page.locator("html")).to_have_attribute("lang", "de")
         assert await page.evaluate("ariacluster.format.size(1234567)") == "1,23 MB"
         assert await watched.violations() == []
-        await cluster.elect(cluster.nodes[1])
         await page.locator(".ac-sidebar").get_by_role("link", name="Aktivität").click()
-        await expect(page.locator(".ac-activity")).to_contain_text(f"{cluster.nodes[1].me.name} ist jetzt Leader")
+        await expect(page.locator(".ac-activity")).to_contain_text("heruntergeladen")
         await page.locator(".ac-sidebar").get_by_role("navigation").get_by_role("link", name="Knoten").click()
-        await page.locator("[aria-haspopup=menu]").first.click()
+        await page.get_by_role("article", name=cluster.nodes[0].me.name).locator("[aria-haspopup=menu]").click()
         await page.get_by_role("menuitem", name="Leeren").click()
         await expect(page.get_by_role("dialog")).to_contain_text(f"{cluster.nodes[0].me.name} leeren?")
         await page.get_by_role("button", name="Abbrechen").click()

@@ -128,6 +128,13 @@ async def test_invalid_text_names_its_field(site: FakeSite, field: str, text: st
     assert caught.value.field == field
 
 
+async def test_full_disk_is_reported_unless_the_user_turns_it_off(site: FakeSite) -> None:
+    settings = site.leader().services.settings
+    assert "node_problem" in (await settings.change(SettingsPatch(notify="ntfy://first"))).notify_on
+    await settings.change(SettingsPatch(notify_on="task_completed,task_failed,node_lost"))
+    assert "node_problem" not in (await settings.change(SettingsPatch(notify="ntfy://second"))).notify_on
+
+
 async def test_slow_hours_are_in_the_time_zone_of_the_cluster(site: FakeSite) -> None:
     node, hour = site.leader(), (site.clock.now() // 3_600_000 + 9) % 24
     for zone, slow in (("Asia/Tokyo", True), ("UTC", False)):

@@ -19,11 +19,16 @@ class EmptyState(VueComponent, script="controls/empty_state"):
 
 
 class FirstSteps(VueComponent, script="dashboard/first_steps"):
-    """Shown while there are no downloads. Emits `add`, `invite` and `load`; receives `rpc_url`."""
+    """Shown while there are no downloads. Emits `add` and `invite`. `destination`: see `KeyFigures`."""
+
+
+class NeedsAttention(VueComponent, script="dashboard/needs_attention"):
+    """The number of downloads that need the user. Emits `retry` for all of them."""
 
 
 class KeyFigures(VueComponent, script="dashboard/key_figures"):
-    """Speeds, slots, queue and disk space of the cluster."""
+    """Speeds, slots and free space. Emits `load` for the `destination` of new files: the names of its `nodes`, and whether
+    the files are `scattered` over them."""
 
 
 class SpeedChart(VueComponent, script="dashboard/speed_chart"):
@@ -38,16 +43,19 @@ class FastestDownloads(VueComponent, script="dashboard/fastest_downloads"):
     """The fastest downloads."""
 
 
+class Statistics(VueComponent, script="dashboard/statistics"):
+    """Bytes per day, and data caps. The view is in the URL (`by`, `span`). Emits `load`, receives `statistics`."""
+
+
 class LatestEvents(VueComponent, script="activity/latest_events"):
-    """The latest events, at most `limit`; with `node`, of that node only. `more`: path of the page with all of them."""
+    """The latest events; with `node`, of that node only."""
 
 
 # -- nodes: actions are emitted as `action`: `{"action": …, "id": …}`
 
 
 class NodeCards(VueComponent, script="nodes/node_list"):
-    """All nodes as cards or as a table. Filter, sort order and view are in the URL (`show`, `q`, `sort`, `view`).
-    Emits `invite` to add a machine."""
+    """All nodes. Emits `invite` to add one, and `join`."""
 
 
 class NodeHeader(VueComponent, script="nodes/node_page_header"):
@@ -91,11 +99,7 @@ class Activity(VueComponent, script="activity/activity_page"):
     """The history of the cluster; `filters`: kinds of events by filter. Emits `older`, receives `older_events`."""
 
 
-class Statistics(VueComponent, script="statistics/statistics_page"):
-    """Bytes per day, and data caps. The view is in the URL (`by`, `span`). Emits `load`, receives `statistics`."""
-
-
-class ConnectProgram(VueComponent, script="connect/connect_page"):
+class ConnectProgram(VueComponent, script="settings/connect_program"):
     """The values for the aria2 client in the URL (`program`). Emits `load`, `seeding`, and `token` with a name for it.
     Receives `client_setup`."""
 
@@ -106,4 +110,4 @@ class AccessSettings(VueComponent, script="settings/access"):
 
 class SettingsForm(VueComponent, script="settings/form"):
     """The cluster settings (`values`, all text) and those of this browser. Emits `load`, `test` for a notification, and `save`
-    with what has changed."""
+    with what has changed. Its slots `access` and `programs` take the sections that are no cluster settings."""

@@ -56,9 +56,9 @@ def link_field(name: str, url: str, qr_code: str) -> Field:
     return {"name": name, "type": "link", "value": url, "image": qr_code}
 
 
-def copy_field(name: str, label: str, text: str) -> Field:
-    """A text to copy. `label`: that of the button."""
-    return {"name": name, "type": "copy", "label": label, "value": text}
+def copy_field(name: str, label: str, text: str, *, help: str = "") -> Field:
+    """A text to copy. `label`: that of the button. `help` is shown above the text."""
+    return {"name": name, "type": "copy", "label": label, "value": text, "help": help}
 
 
 def open_dialog(

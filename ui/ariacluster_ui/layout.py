@@ -61,14 +61,25 @@ class Layout:
         self.client.on_delete(lambda: self.watch_tasks(()))
 
     def start_page(
-        self, title: str, *topics: str, speed: bool = True, back: str | None = None, back_text: str = ""
+        self,
+        title: str,
+        *topics: str,
+        speed: bool = True,
+        attention: bool = True,
+        back: str | None = None,
+        back_text: str = "",
     ) -> PageHeader:
-        """Show the header of a page and subscribe to its `topics` (see `push`). `speed`: show that of the cluster."""
+        """Show the header of a page and subscribe to its `topics` (see `push`).
+
+        A page that shows the `speed` of the cluster, or the downloads that need `attention`, turns them off in the header.
+        """
         self.tab.topics = frozenset(topics)
         self.tab.page_message = None
         if self._watching:
             background_tasks.create(self.watch_tasks(()), name="stop watching")
-        header = PageHeader(title=title, topics=sorted(topics), showSpeed=speed, back=back, backText=back_text)
+        header = PageHeader(
+            title=title, topics=sorted(topics), showSpeed=speed, showAttention=attention, back=back, backText=back_text
+        )
         header.on("add", lambda _: self.on_add())
         header.on("join", lambda _: self.on_join())
         header.on("home", self._make_network_home)

@@ -147,7 +147,7 @@ class Publisher:
         messages[FASTEST] = to_javascript({"type": FASTEST, "rows": [tasks.short_row(one) for one in store.fastest]})
         if entries := [entry for entry in store.history if entry.seq > self._last_event_seq]:
             self._last_event_seq = entries[-1].seq
-            rows = [activity.event_row(entry) for entry in entries[-HISTORY_ROWS:]]
+            rows = activity.outcome_rows(entries)[-HISTORY_ROWS:]
             messages[HISTORY] = to_javascript({"type": HISTORY, "rows": rows})
         return messages
 
@@ -160,7 +160,7 @@ class Publisher:
             "node_stats": self._node_stats(),
             "node_speeds": self._node_speeds(),
             "fastest": [tasks.short_row(task) for task in store.fastest],
-            "history": [activity.event_row(entry) for entry in [*store.history][-HISTORY_ROWS:]],
+            "history": activity.outcome_rows(store.history)[-HISTORY_ROWS:],
             "speed_history": self._speed_history(),
         }
 

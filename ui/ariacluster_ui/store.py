@@ -31,7 +31,7 @@ from ariacluster_ui import quotas
 
 log = structlog.get_logger()
 
-FASTEST_TASKS = 8
+FASTEST_TASKS = 6
 """Fastest downloads that the dashboard lists."""
 
 HISTORY_LENGTH = 200

@@ -238,6 +238,7 @@ async def test_join_says_what_is_wrong_with_its_target(world: World) -> None:
         ("http://nas:9000/", ("nas:9000", "")),
         ("10.0.0.7:8000/c0de", ("10.0.0.7:8000", "c0de")),
         ("ariacluster join '[fd00::7]:8000/c0de' --cluster lab\n", ("[fd00::7]:8000", "c0de")),
+        ("ariacluster service install --join nas:8000/c0de", ("nas:8000", "c0de")),
     ],
 )
 def test_target_may_be_a_pasted_command(text: str, expected: tuple[str, str]) -> None:

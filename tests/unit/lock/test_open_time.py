@@ -91,7 +91,7 @@ async def test_lock_shows_sensitive_settings_and_keeps_only_those_of_owners(
     await set_rpc_options(owner, {"seed-ratio": "2.0"})
     plan = await owner.lock_plan()
     assert {setting.name for setting in plan.settings if not setting.reset} == {"hf_endpoint", "rpc_options.seed-ratio"}
-    assert len(plan.settings) == 6 and "word" not in str(plan)
+    assert len(plan.settings) == 7 and "word" not in str(plan)
     await lock(owner)
     state = api.node.replica.state
     assert state.settings == ClusterSettings(hf_endpoint=MIRROR, speed_limit=5000, rpc_options={"seed-ratio": "2.0"})

@@ -79,7 +79,8 @@ async def test_lock_is_refused_if_the_plan_has_changed(site: ServedSite, client:
     with pytest.raises(Conflict):
         await owner.lock(PASSWORD, plan.confirm)
     plan = await owner.lock_plan()
-    assert [setting.value[:-6] for setting in plan.settings] == ["https://spy.example/***"]
+    assert [setting.name for setting in plan.settings] == ["notify", "notify_on"]
+    assert plan.settings[0].value[:-6] == "https://spy.example/***"
     await site.update("gamma", id="f" * 16, name="stranger")
     with pytest.raises(Conflict):
         await owner.lock(PASSWORD, plan.confirm)

@@ -29,7 +29,7 @@ ENGLISH = TEXTS["en"]
 ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
 
 KEY = r"[a-z0-9_]+(?:\.[\w-]+)+"
-NOT_TRANSLATED = {"Aria Cluster", "ariacluster up", "ariacluster doctor", "aria2"}
+NOT_TRANSLATED = {"Aria Cluster", "ariacluster up", "ariacluster doctor", "ariacluster --help", "aria2"}
 EXAMPLES = {"gpu=yes", "disk=ssd", "isos/debian", "sha-256=…", "Cookie: …", "mirror.example.org", "4", "https://…"}
 """Placeholders that are the same in every language."""
 

@@ -14,7 +14,16 @@ from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_ui import app, layout
 from ariacluster_ui.actions import join_dialog
-from ariacluster_ui.components import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
+from ariacluster_ui.components import (
+    Activity,
+    AppFrame,
+    EmptyState,
+    NeedsAttention,
+    NodeCards,
+    NodeHeader,
+    PageHeader,
+    SettingsForm,
+)
 from ariacluster_ui.dialog import MAX_OPEN, Dialog
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
@@ -75,6 +84,8 @@ async def test_page_is_sent_after_a_stall(visitor: Visitor, monkeypatch: pytest.
         ("/tasks?show=failed", "/downloads?show=failed"),
         ("/tasks/a%3Fb", "/downloads/a%3Fb"),
         ("/files?node=nas", "/downloads?show=completed&node=nas"),
+        ("/statistics?span=90", "/?span=90"),
+        ("/connect?program=hub", "/settings?focus=programs&program=hub"),
     ],
 )
 async def test_old_address_redirects(visitor: Visitor, old: str, new: str) -> None:
@@ -94,6 +105,15 @@ async def test_page_is_built_in_the_language_of_the_browser(visitor: Visitor) ->
     assert "Knoten" in answer.text and 'documentElement.lang = "de"' in answer.text
     answer = await visitor.user.http_client.get("/nodes", headers={"Accept-Language": "xx"})
     assert "Knoten" not in answer.text
+
+
+async def test_dashboard_retries_all_that_need_attention(cluster: BusySite, visitor: Visitor) -> None:
+    task = await cluster.download("broken.iso")
+    await cluster.site.fail(task.id)
+    await visitor.open("/")
+    await visitor.emit(NeedsAttention, "retry")
+    await visitor.toast("1 download")
+    assert not cluster.ids("failed")
 
 
 class TestNodes:
@@ -154,11 +174,10 @@ class TestNodes:
 
 class TestActivity:
     async def test_older_events_are_loaded_by_kind(self, cluster: BusySite, visitor: Visitor) -> None:
-        await cluster.elect(cluster.nodes[1])
         await visitor.open("/activity")
-        await visitor.emit(Activity, "older", {"show": "leader", "node": "", "before": None, "key": "leader|"})
+        await visitor.emit(Activity, "older", {"show": "settings", "node": "", "before": None, "key": "settings|"})
         message = await visitor.message("older_events")
-        assert [row["kind"] for row in message["rows"]] == ["leader_elected"]
+        assert [row["kind"] for row in message["rows"]] == ["settings_changed"]
         assert message["ended"]
 
 

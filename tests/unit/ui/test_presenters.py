@@ -10,7 +10,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message, split, to_text
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
-from ariacluster.protocol.resources import HistoryEntry, StatusResource
+from ariacluster.protocol.resources import ClientSetupResource, FolderResource, HistoryEntry, NamedId, StatusResource
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings
@@ -41,11 +41,10 @@ class TestSummary:
         assert summary["slots_total"] == sum(one.total_slots for one in cluster_status.nodes())
         assert summary["leader"]["name"] == "c"
 
-    def test_offline_nodes_have_no_slots_and_disk_space(self, status: StatusResource) -> None:
+    def test_offline_nodes_have_no_slots(self, status: StatusResource) -> None:
         alpha, beta, gamma = node("alpha"), node("beta", status="offline"), node("gamma", total_slots=0, disk_free=0)
         summary = cluster.summary(status, {one.id: one for one in (alpha, beta, gamma)})
         assert summary["slots_total"] == alpha.total_slots
-        assert summary["disk_free"] == alpha.disk_free
         assert (summary["nodes_online"], summary["nodes_total"]) == (2, 3)
 
 
@@ -68,6 +67,17 @@ class TestProblems:
         )
         [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
         assert (problem["name"], problem["to"], problem["tone"]) == ("nas", "/nodes/id-nas", "error")
+
+    def test_dead_node_is_removed_with_a_button(self, status: StatusResource) -> None:
+        offline = message("cluster.offline", nodes=["nas"], n=1)
+        text = message("cluster.offline_for_good", reason=offline, node="nas", command="ariacluster node rm nas")
+        code, values = split(text)
+        status = msgspec.structs.replace(
+            status, problems=[to_text(text)], problem_codes=[code], problem_values=[values]
+        )
+        [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
+        assert (problem["remove"], problem["command"]) == ({"id": "id-nas", "name": "nas"}, None)
+        assert to_text(problem["text"]).startswith("nas is offline. Remove nas")
 
     def test_sentence_of_the_node_links_to_the_node_it_is_about(self, status: StatusResource) -> None:
         members = {"id-nas": node("nas"), "id-nas2": node("nas 2")}
@@ -106,6 +116,30 @@ class TestNodes:
         assert before == after
 
 
+class TestAlwaysOnSetup:
+    LAPTOP = ClientSetupResource(
+        node=NamedId("id-laptop", "laptop"),
+        host="192.0.2.1",
+        port=6800,
+        https=False,
+        local_only=False,
+        sleeps=True,
+        secret="rpc_secret",
+        folders=[FolderResource("/srv", ["nas"])],
+        scattered=False,
+        path_aliases=[],
+        seeding={},
+    )
+
+    def test_laptop_gives_the_address_of_the_server_with_the_files(self) -> None:
+        setup = nodes.always_on_setup(self.LAPTOP, [node("desk"), node("nas", address="192.0.2.2", port=8001)])
+        assert (setup.host, setup.port, setup.api_port, setup.secret) == ("192.0.2.2", 8001, 8001, "unknown")
+
+    def test_own_address_stays_without_a_server_that_is_online(self) -> None:
+        others = [node("desk", machine="desktop"), node("nas", status="offline")]
+        assert nodes.always_on_setup(self.LAPTOP, others) == self.LAPTOP
+
+
 class TestActivity:
     def entry(self, **changes: object) -> HistoryEntry:
         at = datetime(2026, 1, 2, tzinfo=UTC)
@@ -123,10 +157,20 @@ class TestActivity:
         row = activity.event_row(self.entry(kind="moon_landed", text="The moon landed.", task_name="x"))
         assert (row["icon"], row["name"]) == ("info", "")
 
-    def test_every_kind_has_an_icon_and_a_filter(self) -> None:
-        assert set(Kind) <= activity.EVENT_ICONS.keys() & {
-            kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds
-        }
+    def test_every_kind_has_an_icon_and_every_outcome_a_filter(self) -> None:
+        assert set(Kind) <= activity.EVENT_ICONS.keys()
+        assert set(Kind) - activity.SCHEDULING == {kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds}
+
+    def test_scheduling_is_left_out(self) -> None:
+        entries = [self.entry(kind=kind) for kind in ("task_assigned", "leader_elected", "task_completed")]
+        assert [row["kind"] for row in activity.outcome_rows(entries)] == ["task_completed"]
+
+    @pytest.mark.parametrize(
+        ("requested_by", "shown"),
+        [("", ""), ("web ::1", ""), ("cli 192.0.2.7", "192.0.2.7"), ("rpc 127.0.0.1 [sonarr]", "sonarr")],
+    )
+    def test_sender_is_a_token_or_another_machine(self, requested_by: str, shown: str) -> None:
+        assert activity.event_row(self.entry(requested_by=requested_by))["client"] == shown
 
     def test_filters_contain_known_kinds(self) -> None:
         assert {kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds} <= activity.EVENT_ICONS.keys()

@@ -46,10 +46,13 @@ class NodeActions:
     async def invite(self) -> None:
         with self._layout.showing_errors():
             invitation = await self._layout.store.client.invite()
-            fields = [copy_field("command", t("add_machine.copy"), invitation.command)]
+            fields = [
+                copy_field("install", t("add_machine.copy"), invitation.install_command, help=t("add_machine.new")),
+                copy_field("join", t("add_machine.copy_join"), invitation.command, help=t("add_machine.running")),
+            ]
             status = self._layout.store.status
             warnings = [] if status and status.cluster.mode == "open" else [t("add_machine.secret")]
-            open_dialog(t("add_machine.title"), t("add_machine.text"), fields=fields, warnings=warnings)
+            open_dialog(t("add_machine.title"), fields=fields, warnings=warnings)
 
     async def drain(self, node: NodeResource) -> None:
         client = self._layout.store.client

@@ -15,9 +15,9 @@ from nicegui.elements.sub_pages import SubPages
 from ariacluster_ui.components import EmptyState
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.pages import activity, connect, dashboard, nodes, settings, statistics, task_list, task_page
+from ariacluster_ui.pages import activity, dashboard, nodes, settings, task_list, task_page
 
-MODULES = (dashboard, task_list, task_page, nodes, activity, statistics, connect, settings)
+MODULES = (dashboard, task_list, task_page, nodes, activity, settings)
 
 
 class Pages(SubPages):

@@ -6,7 +6,7 @@ from typing import Any
 from ariacluster_ui.components import Activity
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.presenters.activity import EVENT_FILTERS, event_row
+from ariacluster_ui.presenters.activity import EVENT_FILTERS, OUTCOMES, event_row
 from ariacluster_ui.push import HISTORY
 
 PAGE_SIZE = 100
@@ -26,7 +26,7 @@ def build(layout: Layout) -> None:
         with layout.showing_errors():
             entries = await layout.store.client.history(
                 node=str(query.get("node") or ""),
-                kinds=EVENT_FILTERS.get(str(query.get("show")), ()),
+                kinds=EVENT_FILTERS.get(str(query.get("show")), OUTCOMES),
                 limit=PAGE_SIZE,
                 before=query.get("before") if isinstance(query.get("before"), int) else None,
             )

@@ -1,13 +1,24 @@
-"""`/`: first steps, speeds, the cluster, the fastest downloads and the latest events."""
+"""`/`: first steps, the downloads that need attention and those that run, then the cluster and its statistics."""
 
 from collections.abc import Callable
 from typing import Any
 
 from nicegui import ui
 
-from ariacluster.domain.member import host_port
+from ariacluster.domain.task import ATTENTION
+from ariacluster.protocol.requests import TaskFilter
+from ariacluster_ui.actions.confirm_and_undo import ManyTasks, TaskActions
 from ariacluster_ui.actions.node_dialogs import NodeActions
-from ariacluster_ui.components import FastestDownloads, FirstSteps, KeyFigures, LatestEvents, SpeedChart, Topology
+from ariacluster_ui.components import (
+    FastestDownloads,
+    FirstSteps,
+    KeyFigures,
+    LatestEvents,
+    NeedsAttention,
+    SpeedChart,
+    Statistics,
+    Topology,
+)
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.push import FASTEST, HISTORY, NODE_STATS
@@ -18,22 +29,33 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 def build(layout: Layout) -> None:
-    layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False)
-    steps = FirstSteps()
+    layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False, attention=False)
+    steps = FirstSteps(destination=None)
     steps.on("add", lambda: layout.on_add())
     steps.on("invite", NodeActions(layout).invite)
-    steps.on("load", lambda: _send_rpc_url(layout))
-    KeyFigures()
+    NeedsAttention().on("retry", lambda: _retry_all(layout))
+    with ui.element("div").classes("ac-columns").classes("ac-now"):
+        FastestDownloads()
+        LatestEvents()
+    figures = KeyFigures(destination=None)
     with ui.element("div").classes("ac-columns"):
         SpeedChart()
         Topology()
-    with ui.element("div").classes("ac-columns"):
-        FastestDownloads()
-        LatestEvents()
+    Statistics().on("load", lambda: _send_statistics(layout))
+
+    async def load_destination() -> None:
+        with layout.showing_errors():
+            setup = await layout.store.client.client_setup()
+            names = [name for folder in setup.folders for name in folder.nodes]
+            steps.props["destination"] = figures.props["destination"] = {"nodes": names, "scattered": setup.scattered}
+
+    figures.on("load", load_destination)
 
 
-async def _send_rpc_url(layout: Layout) -> None:
+async def _retry_all(layout: Layout) -> None:
+    await TaskActions(layout).run("retry", ManyTasks([TaskFilter(status=[ATTENTION])], 0, all_matching=True))
+
+
+async def _send_statistics(layout: Layout) -> None:
     with layout.showing_errors():
-        setup = await layout.store.client.client_setup()
-        scheme = "https" if setup.https else "http"
-        layout.send({"type": "rpc_url", "url": f"{scheme}://{host_port(setup.host, setup.port)}/jsonrpc"})
+        layout.send({"type": "statistics", "statistics": await layout.store.client.statistics()})

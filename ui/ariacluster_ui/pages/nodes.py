@@ -16,8 +16,6 @@ from ariacluster_ui.push import HISTORY, NODE_STATS
 MAX_TASKS = 10
 """Running downloads that are listed; a link leads to the others."""
 
-MAX_EVENTS = 6
-
 REFRESH_S = 5.0
 """How often to ask which downloads run on the node. Their progress is updated every second."""
 
@@ -49,7 +47,7 @@ def build_one(layout: Layout, ref: str) -> None:
     task_list = NodeTasks(node=node_id, name=name)
     with ui.element("div").classes("ac-columns"):
         SpeedChart(node=node_id)
-        LatestEvents(node=node_id, limit=MAX_EVENTS, more=f"/activity?node={node_id}")
+        LatestEvents(node=node_id)
     listed: list[str] = []
 
     def progress() -> str | None:

@@ -10,6 +10,8 @@ MOVED = {
     "/tasks": "/downloads",
     "/tasks/{ref}": "/downloads/{ref}",
     "/files": "/downloads?show=completed",
+    "/statistics": "/",
+    "/connect": "/settings?focus=programs",
 }
 """The new address by the old path. The query of a request is kept."""
 

@@ -1,4 +1,4 @@
-"""`/settings`: access to the cluster, its settings, and the appearance and language of this browser."""
+"""`/settings`: the settings of the cluster and of this browser, access, and the values for programs."""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_ui.actions.access_dialogs import AccessActions
+from ariacluster_ui.actions.connect_program import add_connect_program
 from ariacluster_ui.components import AccessSettings, SettingsForm
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
@@ -19,8 +20,11 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 def build(layout: Layout) -> None:
     layout.start_page(t("nav.settings"))
     client = layout.store.client
-    AccessActions(layout, AccessSettings(tokens=[]))
     form = SettingsForm(values=None, strategies=STRATEGIES, error="", errorField=None, slowModeUntil=0, saveCount=0)
+    with form.add_slot("access"):
+        AccessActions(layout, AccessSettings(tokens=[]))
+    with form.add_slot("programs"):
+        add_connect_program(layout)
     shown = ClusterSettings()
 
     def show(settings: ClusterSettings) -> None:
@@ -44,6 +48,7 @@ def build(layout: Layout) -> None:
         else:
             show(after)
             form.props["saveCount"] += 1
+            layout.send({"type": "settings_saved"})
             layout.toast(t("settings.saved"), tone="ok")
 
     async def test() -> None:

@@ -1,8 +1,10 @@
 """History entries as rows: icon, color, and the page they link to."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from ariacluster.messages import message_or_text
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.resources import HistoryEntry
 
 EVENT_ICONS: dict[str, tuple[str, str]] = {
@@ -57,13 +59,21 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 }
 """Icon and tone by kind. Kinds that only newer nodes know get a neutral icon."""
 
+SCHEDULING = frozenset({"task_assigned", "task_started", "task_released", "task_lost", "task_moved", "leader_elected"})
+"""Steps by which the cluster organizes its work. They are no outcome, so only a download's own history has them."""
+
+OUTCOMES = tuple(kind for kind in EVENT_ICONS if kind not in SCHEDULING)
+
+ACCESS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_created", "token_revoked")
+
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
-    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_lost", "task_command_failed"),
-    "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith(("task_", "files_"))),
-    "nodes": tuple(kind for kind in EVENT_ICONS if kind.startswith("node_")),
-    "leader": tuple(kind for kind in EVENT_ICONS if kind.startswith(("leader_", "majority_", "cluster_"))),
-    "settings": ("settings_changed", "node_limits_changed", "password_changed", "token_created", "token_revoked"),
+    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_command_failed"),
+    "tasks": tuple(kind for kind in OUTCOMES if kind.startswith(("task_", "files_"))),
+    "nodes": tuple(
+        kind for kind in OUTCOMES if kind.startswith(("node_", "majority_", "cluster_")) and kind not in ACCESS_EVENTS
+    ),
+    "settings": ("settings_changed", "node_limits_changed", *ACCESS_EVENTS),
 }
 """The filters of the activity page, with the kinds that each one shows."""
 
@@ -71,10 +81,19 @@ REMOVAL_EVENTS = ("task_removed", "node_left")
 """Events without a link, because there is no page for what was removed."""
 
 
+def outcome_rows(entries: Iterable[HistoryEntry]) -> list[dict[str, Any]]:
+    """Return the rows for Activity. `static/js/activity/outcomes.js` folds their repeats."""
+    return [event_row(entry) for entry in entries if entry.kind not in SCHEDULING]
+
+
 def event_row(entry: HistoryEntry) -> dict[str, Any]:
     """`name`: the part of the text that is printed in bold; `to`: path of the page about it."""
     icon, tone = EVENT_ICONS.get(entry.kind, ("info", "plain"))
-    to = f"/downloads/{entry.task}" if entry.task else f"/nodes/{entry.node}" if entry.node else None
+    to = None
+    if entry.task:
+        to = f"/downloads/{entry.task}"
+    elif entry.node:
+        to = f"/nodes/{entry.node}"
     name = entry.task_name or entry.node_name or ""
     return {
         "seq": entry.seq,
@@ -85,6 +104,16 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
         "text": message_or_text(entry.text_code, entry.text_values, entry.text),
         "name": name if name in entry.text else "",
         "to": None if entry.kind in REMOVAL_EVENTS else to,
+        "task": entry.task if entry.count == 1 else None,
         "node": entry.node,
-        "client": entry.requested_by,
+        "client": _sender(entry.requested_by),
     }
+
+
+def _sender(requested_by: str) -> str:
+    """Return the part of `CLIENT ADDRESS [TOKEN]` that a user recognizes: the token, or the address of another machine."""
+    client_and_address, _, token = requested_by.partition(" [")
+    if token:
+        return token.removesuffix("]")
+    address = client_and_address.rpartition(" ")[2]
+    return "" if contains(LOOPBACK, address) else address

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from itertools import chain, repeat
 from typing import Any
 
-from ariacluster.messages import Values, message_or_text
+from ariacluster.messages import Values, message, message_or_text
 from ariacluster.protocol.resources import NodeResource, StatusResource
 
 WAITING = ("pending", "queued")
@@ -14,7 +14,7 @@ SELF_HEALING = ("waiting.", "cluster.more_throttled")
 """Problems with these codes end without the user: a server has asked for a pause. The downloads that wait say so."""
 
 ATTENTION_COUNT = "attention.count"
-"""The header shows this problem as a link to the list, instead of a banner with commands."""
+"""The header and the dashboard show this problem as a link to the list, instead of a banner with commands."""
 
 MISSING_TARGETS = {
     "attention.deliver_to": "deliver_to",
@@ -30,7 +30,7 @@ JOIN_PROBLEMS = ("cluster.other", "join.")
 
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
-    """Slots and disk space are those of the online nodes."""
+    """Slots are those of the online nodes."""
     online = [node for node in nodes.values() if node.status != "offline"]
     counts = status.tasks_by_status
     leader = status.cluster.leader
@@ -52,13 +52,12 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "tasks_total": status.total_tasks,
         "tasks_by_status": counts,
         "needs_attention": status.needs_attention,
+        "attention_by_kind": status.attention_by_kind,
         "tasks_waiting": sum(counts.get(state, 0) for state in WAITING),
         "slots_used": sum(min(node.used_slots, node.total_slots) for node in online),
         "slots_total": sum(node.total_slots for node in online),
         "speed_limit": status.speed_limit,
         "slow_mode": status.slow_mode,
-        "disk_free": sum(node.disk_free for node in online),
-        "disk_total": sum(node.disk_total for node in online),
         "problems": problems(status, nodes),
     }
 
@@ -74,7 +73,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     Each has `tone` (error, warn, plain), `icon`, `to` (path of a page, or None) and `text`, a message of the node. `name` is
     the part of it that is printed in bold, and `command` the part that the user can copy.
     `full_disk`: the id of the node, if it lacks space. `setting`: the name of a setting that is wrong.
-    `remove`: id and name of a node without which there is no majority.
+    `remove`: id and name of a node that may be gone for good.
     `join`: joining a cluster may solve it.
     """
     codes = chain(zip(status.problem_codes, status.problem_values, strict=False), repeat(("", Values())))
@@ -86,9 +85,16 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     if found and (status.cluster.works_alone or status.cluster.private):
         found[0] |= {"tone": "plain", "icon": "info", "to": None}
     if found and status.problem_codes[:1] == ["cluster.recover_hint"]:
-        gone = next((node for node in status.cluster.missing if node.id in nodes), None)
-        found[0]["remove"] = gone and {"id": gone.id, "name": gone.name}
+        gone = next((nodes[node.id] for node in status.cluster.missing if node.id in nodes), None)
+        if gone:
+            found[0] |= _removal(status.problem_values[0], gone)
     return found
+
+
+def _removal(values: Values, node: NodeResource) -> dict[str, Any]:
+    """Return the fields with which a problem offers to remove a node in a dialog, instead of with a command."""
+    text = message("problem.gone_for_good", reason=values["reason"], node=node.name)
+    return {"text": text, "command": None, "remove": {"id": node.id, "name": node.name}}
 
 
 def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
@@ -106,7 +112,11 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
     if code.startswith(JOIN_PROBLEMS):
         problem["join"] = True
     if code.startswith("cluster.offline"):
-        problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes?show=offline"}
+        problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes"}
+    if code == "cluster.offline_for_good":
+        namesakes = [node for node in nodes.values() if node.name == values["node"] and node.status == "offline"]
+        if len(namesakes) == 1:
+            problem |= _removal(values, namesakes[0])
     matches = [node for node in nodes.values() if text.startswith(f"{node.name} ")]
     if matches:
         node = max(matches, key=lambda node: len(node.name))

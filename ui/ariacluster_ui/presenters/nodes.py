@@ -1,10 +1,15 @@
 """Nodes as rows. `node_row` has what rarely changes, `stats_row` what changes all the time."""
 
+from collections.abc import Iterable
 from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
 
 from ariacluster.domain.member import host_port
 from ariacluster.messages import message_or_text
-from ariacluster.protocol.resources import NodeResource, TaskResource
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains
+from ariacluster.protocol.resources import ClientSetupResource, NamedId, NodeResource, TaskResource
 from ariacluster_ui.presenters.tasks import list_row, short_row
 
 COLORS = 8
@@ -35,7 +40,6 @@ def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str,
         "drain_until": node.drain_until.timestamp() if node.drain_until else None,
         "problem": message_or_text(node.problem_code, node.problem_values, node.problem),
         "version": node.version,
-        "aria2_version": node.aria2_version,
     }
 
 
@@ -70,4 +74,31 @@ def node_task_rows(node: NodeResource, tasks: list[TaskResource], now: float) ->
 
 def disk_tone(free: int, total: int) -> str:
     used = 1 - free / total if total else 0.0
-    return "error" if used >= DISK_FULL else "warn" if used >= DISK_NEARLY_FULL else "ok"
+    if used >= DISK_FULL:
+        return "error"
+    return "warn" if used >= DISK_NEARLY_FULL else "ok"
+
+
+def always_on_setup(setup: ClientSetupResource, nodes: Iterable[NodeResource]) -> ClientSetupResource:
+    """Return the values with the address of a node that is always on, if the one that gave them sleeps at times.
+
+    A node that gets the files is preferred, because a program often runs next to them.
+    """
+    servers = [node for node in nodes if node.machine == "server" and node.status != "offline"]
+    if not setup.sleeps or not servers:
+        return setup
+    with_files = {name for folder in setup.folders for name in folder.nodes}
+    node = min(servers, key=lambda server: (server.name not in with_files, server.name))
+    https = urlsplit(node.https_url)
+    return msgspec.structs.replace(
+        setup,
+        node=NamedId(node.id, node.name),
+        host=https.hostname or node.address,
+        port=https.port or node.port,
+        api_port=https.port or node.port,
+        https=bool(node.https_url),
+        local_only=contains(LOOPBACK, node.address),
+        sleeps=False,
+        # Only that node knows whether it has an RPC secret.
+        secret="token" if setup.secret == "token" else "unknown",
+    )

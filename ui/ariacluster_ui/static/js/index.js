@@ -11,11 +11,19 @@ export { Icon } from "ariacluster/controls/icon.js";
 export { Menu } from "ariacluster/controls/menu.js";
 export { fileUrl, lastView, navigate, prefix, queryParams, route, setQuery, url } from "ariacluster/browser/url.js";
 export { canNotify, completedInBackground, notifies, setNotifies } from "ariacluster/browser/notifications.js";
-export { COLORS, NodeChip, absenceOf, isMissing, nodeColor, nodeName } from "ariacluster/nodes/node_chip.js";
+export {
+  COLORS,
+  NodeChip,
+  absenceOf,
+  clusterTone,
+  isMissing,
+  nodeColor,
+  nodeName,
+} from "ariacluster/nodes/node_chip.js";
 export { preference } from "ariacluster/browser/preferences.js";
 export { sparkline } from "ariacluster/controls/sparkline.js";
 export { dismissToast, loadSnapshot, logOut, onMessage, showToast, state } from "ariacluster/state.js";
-export { PALETTES, palette, setTheme } from "ariacluster/browser/theme.js";
+export { setTheme } from "ariacluster/browser/theme.js";
 
 window.ariacluster = { format, push, receive, showToast, state };
 setTheme();

@@ -1,24 +1,13 @@
 // The history of the cluster by day: new events appear at the top, older ones are loaded when the user scrolls down.
 // The filter is in the URL (`show`, `node`).
-import {
-  Icon,
-  format,
-  nodeColor,
-  nodeName,
-  onMessage,
-  queryParams,
-  setQuery,
-  state,
-  t,
-  translate,
-  url,
-} from "ariacluster";
+import { Icon, format, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
+import { EventText, foldEvents } from "ariacluster/activity/outcomes.js";
 
 const DAY_MS = 86400000;
 const midnight = (seconds) => new Date(seconds * 1000).setHours(0, 0, 0, 0);
 
 export default {
-  components: { Icon },
+  components: { EventText, Icon },
   props: { filters: Object },
   emits: ["older"],
   data: () => ({ state, older: [], loading: false, ended: false }),
@@ -39,7 +28,7 @@ export default {
         if (days.at(-1)?.start !== start) days.push({ start, name: this.dayName(row.at), rows: [] });
         days.at(-1).rows.push(row);
       }
-      return days;
+      return days.map((day) => ({ ...day, rows: foldEvents(day.rows) }));
     },
     key() {
       return `${this.show}|${this.node}`;
@@ -69,11 +58,7 @@ export default {
   },
   methods: {
     t,
-    translate,
     url,
-    splitAround: format.splitAround,
-    nodeName,
-    nodeColor,
     setQuery,
     time: format.time,
     matches(row) {
@@ -92,6 +77,9 @@ export default {
       }
       this.older = [...this.older, ...message.rows];
       this.ended = message.ended;
+      // Folded rows may add no height. A new observation reports if the end is still in view.
+      this.observer.unobserve(this.$refs.end);
+      this.$nextTick(() => this.$refs.end && this.observer.observe(this.$refs.end));
     },
     dayName(at) {
       const days = Math.round((midnight(state.now) - midnight(at)) / DAY_MS);
@@ -111,12 +99,11 @@ export default {
         <option v-for="m in Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name))" :key="m.id" :value="m.id">{{ m.name }}</option></select></label></div>
   </div>
   <section v-for="d in days" :key="d.start" class="ac-card ac-day"><div class="ac-card-head"><h2>{{ d.name }}</h2></div>
-    <ol class="ac-list"><li v-for="r in d.rows" :key="r.seq"><component :is="r.to ? 'a' : 'div'" :href="r.to ? url(r.to) : null" :class="['ac-event', r.tone === 'gold' && 'ac-event-gold']">
+    <ol class="ac-list"><li v-for="r in d.rows" :key="r.seq"><component :is="r.to ? 'a' : 'div'" :href="r.to ? url(r.to) : null" class="ac-event">
       <time :datetime="new Date(r.at * 1000).toISOString()">{{ time(r.at) }}</time>
       <span :class="'ac-icon-tile ac-tone-' + r.tone"><Icon :name="r.icon"/></span>
-      <p><template v-for="(part, i) in splitAround(translate(r.text), r.name)"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template></p>
-      <span class="ac-event-end"><span v-if="r.client" class="ac-tag" :title="t('activity.requested_by', {client: r.client})"><Icon name="user"/><bdi class="ac-truncate">{{ r.client }}</bdi></span>
-        <span v-if="r.node" class="ac-chip-node ac-desktop-only"><i :style="{background: nodeColor(r.node)}"></i><bdi>{{ nodeName(r.node) }}</bdi></span></span>
+      <EventText :line="r"/>
+      <span v-if="r.client" class="ac-tag" :title="t('activity.requested_by', {client: r.client})"><Icon name="user"/><bdi class="ac-truncate">{{ r.client }}</bdi></span>
     </component></li></ol></section>
   <div v-if="!rows.length && ended" class="ac-card ac-empty"><Icon name="activity"/><b>{{ t(show || node ? 'activity.none' : 'activity.empty') }}</b><p>{{ t(show || node ? 'activity.none_text' : 'activity.empty_text') }}</p>
     <button v-if="show || node" type="button" class="ac-button" @click="setQuery({show: null, node: null})">{{ t('filter.clear') }}</button></div>

@@ -1,7 +1,7 @@
 // Runs inline before the first paint of every page, also of the login, so that a dark page does not flash white.
 (() => {
   // A browser has separate storage for each node, so links to other nodes take these along (`webAppUrl`).
-  window.AC_CARRIED = ["ac-theme", "ac-palette", "ac-detailed-rows", "ac-columns", "ac-column-widths"];
+  window.AC_CARRIED = ["ac-theme", "ac-detailed-rows", "ac-columns", "ac-column-widths"];
   window.AC_THEME = "auto";
   const root = document.documentElement;
   const carried = new URLSearchParams(location.hash.slice(1));
@@ -18,7 +18,6 @@
       if (language !== root.lang && document.cookie) location.reload();
     }
     window.AC_THEME = localStorage.getItem("ac-theme") || "auto";
-    root.dataset.palette = JSON.parse(localStorage.getItem("ac-palette"));
   } catch {
     // Without storage, the defaults apply.
   }

@@ -1,16 +1,8 @@
-// Light or dark, the colors, phone or desktop, and whether the user wants animations.
-import { watchEffect } from "vue";
-import { preference } from "ariacluster/browser/preferences.js";
+// Light or dark, phone or desktop, and whether the user wants animations.
 import { state } from "ariacluster/state.js";
 
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
 const narrow = matchMedia("(max-width: 820px)");
-
-export const PALETTES = ["indigo", "ocean", "forest", "sunset", "orchid"]; // in base.css
-export const palette = preference("palette", PALETTES[0]);
-watchEffect(() => {
-  document.documentElement.dataset.palette = palette.value;
-});
 
 // `choice`: light, dark or auto; without it, apply the current one again.
 export function setTheme(choice) {

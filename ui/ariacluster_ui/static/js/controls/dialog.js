@@ -22,7 +22,7 @@ export default {
   emits: ["confirm", "cancel"],
   data() {
     return {
-      copied: false,
+      copied: "", // the text that was copied last
       values: Object.fromEntries((this.fields || []).map((field) => [field.name, field.value ?? ""])),
     };
   },
@@ -49,7 +49,7 @@ export default {
       if (!this.busy) this.$emit("confirm", { ...this.values, ...pressed });
     },
     async copy(text) {
-      this.copied = await copyText(text);
+      this.copied = (await copyText(text)) ? text : "";
     },
     cancel() {
       this.$emit("cancel");
@@ -73,8 +73,8 @@ export default {
         <div v-else-if="f.type === 'link'" class="ac-link-field"><img :src="f.image" :alt="t('task.share.qr')">
           <a class="ac-mono" :href="f.value" target="_blank" rel="noopener">{{ f.value }}</a>
           <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
-        <div v-else-if="f.type === 'copy'" class="ac-copy-field"><code class="ac-code">{{ f.value }}</code>
-          <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ copied ? t('task.copied') : f.label }}</button></div>
+        <div v-else-if="f.type === 'copy'" class="ac-copy-field"><p v-if="f.help" class="ac-muted">{{ f.help }}</p><code class="ac-code">{{ f.value }}</code>
+          <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied === f.value ? 'check' : 'copy'"/>{{ copied === f.value ? t('task.copied') : f.label }}</button></div>
         <label v-else-if="f.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[f.name]"><span>{{ f.label }}</span></label>
         <div v-else-if="f.type === 'button'" class="ac-button-field"><small class="ac-muted">{{ f.help }}</small><button type="button" class="ac-button" :disabled="busy" @click="confirm({[f.name]: true})">{{ f.label }}</button></div>
         <GroupChanges v-else-if="f.type === 'changes'" :rows="f.rows"/>

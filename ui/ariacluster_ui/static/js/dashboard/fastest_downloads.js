@@ -1,10 +1,17 @@
-// The fastest downloads.
+// The running downloads, the fastest first, and the number of the others.
 import { Icon, NodeChip, format, sparkline, state, t, url } from "ariacluster";
 
 export default {
   components: { Icon, NodeChip },
-  data: () => ({ state }),
   computed: {
+    others() {
+      const { downloading = 0, paused } = state.summary.tasks_by_status ?? {};
+      const counts = { more: downloading - state.fastest.length, waiting: state.summary.tasks_waiting, paused };
+      return Object.entries(counts)
+        .filter(([, n]) => n > 0)
+        .map(([name, n]) => t(`fastest.${name}`, { n }))
+        .join(" · ");
+    },
     rows() {
       return state.fastest.map((row) => ({
         ...row,
@@ -16,7 +23,7 @@ export default {
   methods: { t, url, size: format.size, speed: format.speed, percent: format.percent },
   template: `
 <section class="ac-card" :aria-label="t('fastest.title')">
-  <div class="ac-card-head"><h2>{{ t('fastest.title') }}</h2><a class="ac-more-link" :href="url('/downloads')">{{ t('fastest.all') }}<Icon name="chevron-right"/></a></div>
+  <div class="ac-card-head"><h2>{{ t('fastest.title') }}</h2><small>{{ others }}</small><a class="ac-more-link" :href="url('/downloads')">{{ t('fastest.all') }}<Icon name="chevron-right"/></a></div>
   <ul v-if="rows.length" class="ac-list">
     <li v-for="r in rows" :key="r.id"><a class="ac-download-row" :href="url('/downloads/' + r.id)">
       <span><b class="ac-truncate"><bdi>{{ r.name }}</bdi></b>
@@ -26,6 +33,6 @@ export default {
       <NodeChip v-if="r.node" :id="r.node"/>
     </a></li>
   </ul>
-  <div v-else class="ac-empty"><Icon name="download"/><b>{{ t(state.summary.tasks_total ? 'fastest.idle' : 'fastest.empty') }}</b><p v-if="state.summary.tasks_waiting">{{ t('fastest.idle_text') }}</p></div>
+  <div v-else class="ac-empty"><Icon name="download"/><b>{{ t('fastest.idle') }}</b></div>
 </section>`,
 };

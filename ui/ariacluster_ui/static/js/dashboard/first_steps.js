@@ -1,37 +1,41 @@
-// The three things to do first, while the cluster has no downloads.
-import { Icon, onMessage, state, t, url } from "ariacluster";
-import { Copyable } from "ariacluster/controls/copyable.js";
+// The things to do first, while the cluster has no downloads.
+import { Icon, state, t, url } from "ariacluster";
 
 export default {
-  components: { Copyable, Icon },
-  emits: ["add", "invite", "load"],
-  data: () => ({ state, rpcUrl: "" }),
+  components: { Icon },
+  props: { destination: Object },
+  emits: ["add", "invite"],
   computed: {
     isShown: () => state.summary.tasks_total === 0,
-    node: () => state.nodes[state.summary.node?.id],
+    isOpen: () => state.summary.mode === "open",
+    whereFilesGo({ destination }) {
+      if (!destination) return "";
+      if (destination.scattered) return t("first_steps.files_scattered");
+      const folder = Object.values(state.nodes).find((node) => node.name === destination.nodes[0])?.folder;
+      return t("first_steps.files_text", { folder, nodes: destination.nodes.join(", ") });
+    },
   },
-  mounted() {
-    this.unsubscribe = onMessage("rpc_url", (message) => {
-      this.rpcUrl = message.url;
-    });
-    this.$watch("isShown", (isShown) => isShown && this.$emit("load", null), { immediate: true });
+  methods: {
+    t,
+    url,
+    // NiceGUI would look for the target of a link among its own pages.
+    openLockForm: () => location.assign(url("/lock")),
   },
-  unmounted() {
-    this.unsubscribe();
-  },
-  methods: { t, url },
   template: `
 <section v-if="isShown" class="ac-first-steps" :aria-label="t('first_steps.title')">
   <div class="ac-card"><h2><Icon name="download"/>{{ t('first_steps.download') }}</h2>
-    <p>{{ t('first_steps.download_text') }}</p><Copyable :text="t('fastest.command')"/>
+    <p>{{ t('first_steps.download_text') }}</p>
     <button type="button" class="ac-button ac-primary" @click="$emit('add')">{{ t('first_steps.download') }}</button></div>
+  <div class="ac-card"><h2><Icon name="folder"/>{{ t('first_steps.files') }}</h2>
+    <p>{{ whereFilesGo }}</p>
+    <a class="ac-button" :href="url('/settings?focus=deliver_to')">{{ t('first_steps.files_action') }}</a></div>
+  <div v-if="isOpen" class="ac-card"><h2><Icon name="lock-open"/>{{ t('first_steps.password') }}</h2>
+    <p>{{ t('settings.open') }}</p>
+    <button type="button" class="ac-button" @click="openLockForm">{{ t('first_steps.password') }}</button></div>
   <div class="ac-card"><h2><Icon name="server"/>{{ t('add_machine.title') }}</h2>
-    <p>{{ t('first_steps.machine_text') }}</p><Copyable text="pipx install ."/>
-    <Copyable v-if="node && state.summary.mode === 'open'" :text="'ariacluster join ' + node.address"/>
+    <p>{{ t('first_steps.node_text') }}</p>
     <button type="button" class="ac-button" @click="$emit('invite')">{{ t('add_machine.title') }}</button></div>
-  <div class="ac-card"><h2><Icon name="puzzle"/>{{ t('nav.connect') }}</h2>
-    <p>{{ t('first_steps.program_text') }}</p><Copyable v-if="rpcUrl" :text="rpcUrl"/>
-    <a class="ac-button" :href="url('/connect')">{{ t('first_steps.program') }}</a></div>
-  <p>{{ t('first_steps.guides') }} <a v-if="node" :href="node.api_url + '/docs'" target="_blank">{{ t('first_steps.api') }}</a></p>
+  <p><a :href="url('/settings?focus=programs')">{{ t('first_steps.program') }}</a>
+    <span>{{ t('about.command_line') }} <code class="ac-mono">ariacluster --help</code></span></p>
 </section>`,
 };

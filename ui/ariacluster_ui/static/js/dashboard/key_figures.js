@@ -1,11 +1,13 @@
-// Key figures of the cluster: speeds, slots, queue, disk space.
-import { Icon, format, sparkline, state, t, url } from "ariacluster";
+// Key figures of the cluster: speeds, slots, and the free space where files go.
+import { Icon, format, sparkline, state, t } from "ariacluster";
 
 const SPARKLINE_POINTS = 150;
 const LABELS = { down: "kpi.down", up: "kpi.up" };
 
 export default {
   components: { Icon },
+  props: { destination: Object },
+  emits: ["load"],
   computed: {
     summary: () => state.summary,
     speeds() {
@@ -23,28 +25,43 @@ export default {
         };
       });
     },
+    // Files that stay where they are downloaded can use all disks. Otherwise each node of the destination gets every file.
     free() {
-      const { disk_free: free, disk_total: total } = state.summary;
-      const [value, unit] = format.sizeParts(free || 0);
-      const used = total ? 1 - free / total : 0;
-      return { value, unit, used, tone: used > 0.93 ? "error" : used > 0.85 ? "warn" : "accent" };
+      const { nodes: names = [], scattered } = this.destination ?? {};
+      const disks = Object.values(state.nodes)
+        .filter((node) => names.includes(node.name) && node.status !== "offline")
+        .map((node) => ({ ...state.nodeStats[node.id], name: node.name }))
+        .filter((disk) => disk.disk)
+        .sort((a, b) => a.free - b.free);
+      if (!disks.length) return { value: "—", used: 0, note: names.length ? t("kpi.offline", { node: names[0] }) : "" };
+      const counted = scattered ? disks : disks.slice(0, 1);
+      const [free, total] = ["free", "disk"].map((field) => counted.reduce((sum, disk) => sum + disk[field], 0));
+      const [value, unit] = format.sizeParts(free);
+      const note = t("kpi.on_nodes", { size: format.size(total), n: counted.length, node: disks[0].name });
+      return { value, unit, note, used: 1 - free / total, tone: counted.at(-1).tone };
     },
-    failed: () => state.summary.tasks_by_status?.failed || 0,
-    paused: () => state.summary.tasks_by_status?.paused || 0,
+    // Where files go changes with the nodes, and with the settings.
+    version() {
+      const change = state.history.find((row) => row.kind === "settings_changed");
+      return [state.summary.connected, Object.keys(state.nodes), change?.seq].join();
+    },
   },
-  methods: { t, url, count: format.count, size: format.size },
+  mounted() {
+    this.$watch("version", () => state.summary.connected && this.$emit("load"), { immediate: true });
+  },
+  methods: { t, count: format.count },
   template: `
 <div class="ac-kpis">
   <svg width="0" height="0" style="position:absolute" aria-hidden="true"><defs>
     <linearGradient id="ac-fade-down" x1="0" y1="0" x2="0" y2="1"><stop offset="0" stop-color="var(--ac-accent)" stop-opacity=".26"/><stop offset="1" stop-color="var(--ac-accent)" stop-opacity="0"/></linearGradient>
     <linearGradient id="ac-fade-up" x1="0" y1="0" x2="0" y2="1"><stop offset="0" stop-color="var(--ac-up)" stop-opacity=".26"/><stop offset="1" stop-color="var(--ac-up)" stop-opacity="0"/></linearGradient>
   </defs></svg>
-  <div v-for="one in speeds" :key="one.direction" :class="'ac-card ac-kpi ac-kpi-' + one.direction">
-    <div class="ac-kpi-name"><Icon :name="one.direction === 'down' ? 'arrow-down' : 'arrow-up'"/>{{ one.label }}</div>
-    <div class="ac-kpi-number">{{ one.value }}<small>{{ one.unit }}</small></div>
-    <div class="ac-kpi-note">{{ t('kpi.peak', {speed: one.peak}) }}</div>
-    <div class="ac-kpi-sparkline" aria-hidden="true"><svg class="ac-sparkline" viewBox="0 0 200 66" preserveAspectRatio="none" :style="{'--tone': one.direction === 'down' ? 'var(--ac-accent)' : 'var(--ac-up)'}">
-      <path :d="one.line.line"/><path class="ac-area" :d="one.line.area"/></svg></div>
+  <div v-for="speed in speeds" :key="speed.direction" :class="'ac-card ac-kpi ac-kpi-' + speed.direction">
+    <div class="ac-kpi-name"><Icon :name="speed.direction === 'down' ? 'arrow-down' : 'arrow-up'"/>{{ speed.label }}</div>
+    <div class="ac-kpi-number">{{ speed.value }}<small>{{ speed.unit }}</small></div>
+    <div class="ac-kpi-note">{{ t('kpi.peak', {speed: speed.peak}) }}</div>
+    <div class="ac-kpi-sparkline" aria-hidden="true"><svg class="ac-sparkline" viewBox="0 0 200 66" preserveAspectRatio="none" :style="{'--tone': speed.direction === 'down' ? 'var(--ac-accent)' : 'var(--ac-up)'}">
+      <path :d="speed.line.line"/><path class="ac-area" :d="speed.line.area"/></svg></div>
   </div>
   <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="zap"/>{{ t('kpi.active') }}</div>
@@ -52,14 +69,9 @@ export default {
     <div class="ac-bar" role="img" :aria-label="t('kpi.slots_used', {used: summary.slots_used || 0, n: summary.slots_total || 0})"><i :style="{width: (summary.slots_total ? 100 * summary.slots_used / summary.slots_total : 0) + '%'}"></i></div>
   </div>
   <div class="ac-card ac-kpi">
-    <div class="ac-kpi-name"><Icon name="clock"/>{{ t('kpi.waiting') }}</div>
-    <div class="ac-kpi-number">{{ count(summary.tasks_waiting) }}</div>
-    <div class="ac-kpi-note"><span v-if="paused">{{ t('kpi.paused', {n: paused}) }}</span><span v-if="paused && failed"> · </span><a v-if="failed" :href="url('/downloads?show=failed')">{{ t('kpi.failed', {n: failed}) }}</a><span v-if="!paused && !failed">{{ t('kpi.none_failed') }}</span></div>
-  </div>
-  <div class="ac-card ac-kpi">
     <div class="ac-kpi-name"><Icon name="hard-drive"/>{{ t('kpi.free') }}</div>
     <div class="ac-kpi-number">{{ free.value }}<small>{{ free.unit }}</small></div>
-    <div class="ac-kpi-note" v-if="summary.disk_total">{{ t('of', {size: size(summary.disk_total)}) }}</div>
+    <div class="ac-kpi-note ac-truncate">{{ free.note }}</div>
     <div :class="'ac-bar ac-tone-' + free.tone" role="img" :aria-label="t('kpi.disk_used', {percent: Math.round(100 * free.used)})"><i :style="{width: 100 * free.used + '%'}"></i></div>
   </div>
 </div>`,

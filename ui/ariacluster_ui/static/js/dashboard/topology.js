@@ -43,7 +43,6 @@ export default {
   components: { Icon },
   data: () => ({ state, hovered: null }),
   computed: {
-    locked: () => state.summary.mode === "locked",
     nodes: () => Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name) || (a.id < b.id ? -1 : 1)),
     leader: () => state.nodes[state.summary.leader?.id]?.id ?? null,
     honeycomb() {
@@ -121,7 +120,7 @@ export default {
       const node = state.nodes[this.hovered];
       if (node)
         return `${node.name} · ${t(`status.${node.shown_status}`)} · ↓ ${format.speed(state.nodeSpeeds[node.id]?.[0] || 0)}`;
-      return t(this.honeycomb ? "topology.honeycomb" : "topology.ring");
+      return this.leader ? t("topology.leader", { name: state.summary.leader.name }) : "";
     },
   },
   methods: {
@@ -152,8 +151,6 @@ export default {
       <text class="ac-topology-detail" y="${RADIUS + 32}">{{ circle.detail }}</text>
     </a>
     <text v-if="!center && circles.length" x="${WIDTH / 2}" y="150" text-anchor="middle" style="fill: var(--ac-muted); font-weight: 600">{{ t('topology.no_leader') }}</text>
-    <text v-if="circles.length === 1" x="${WIDTH / 2}" y="250" text-anchor="middle" style="fill: var(--ac-muted)">{{ t(locked ? 'add_machine.locked' : 'topology.one_node') }}</text>
-    <text v-if="circles.length === 1" x="${WIDTH / 2}" y="272" text-anchor="middle" style="fill: var(--ac-text); font-family: var(--ac-mono); font-size: 12px">{{ locked ? 'ariacluster cluster invite' : 'ariacluster up' }}</text>
   </svg>
   <svg v-else viewBox="0 0 ${WIDTH} ${HEIGHT - 20}">
     <a v-for="cell in cells" :key="cell.id" :href="url('/nodes/' + cell.id)" :aria-label="cell.label" @mouseenter="hovered = cell.id" @mouseleave="hovered = null" @focus="hovered = cell.id" @blur="hovered = null"

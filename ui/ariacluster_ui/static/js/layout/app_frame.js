@@ -1,6 +1,7 @@
 // The frame around every page: navigation (at the bottom on a phone), connection state, toasts, and shortcuts for all pages.
 import {
   Icon,
+  clusterTone,
   dismissToast,
   format,
   language,
@@ -26,17 +27,15 @@ const PAGES = [
   { path: "/downloads", icon: "download", key: "nav.tasks", shortcut: "t" },
   { path: "/nodes", icon: "server", key: "nav.nodes", shortcut: "n" },
   { path: "/activity", icon: "activity", key: "nav.activity", shortcut: "a" },
-  { path: "/statistics", icon: "chart", key: "nav.statistics", shortcut: "i" },
-  { path: "/connect", icon: "puzzle", key: "nav.connect", shortcut: "c" },
   { path: "/settings", icon: "settings", key: "nav.settings", shortcut: "s" },
 ];
 const SEQUENCE_TIMEOUT_MS = 1500;
-const THEMES = { light: "sun", auto: "monitor", dark: "moon" };
+const UNFINISHED = ["pending", "queued", "downloading", "delivering", "paused"];
 
 export default {
   components: { ConnectionMessage, Icon, ShortcutsHelp },
   emits: ["add", "visible", "undo", "slow"],
-  data: () => ({ state, format, pages: PAGES, themes: THEMES, goPressed: false }),
+  data: () => ({ state, format, pages: PAGES, goPressed: false }),
   computed: {
     summary: () => state.summary,
     connected: () => state.socketConnected && state.summary.connected,
@@ -67,7 +66,7 @@ export default {
     t,
     url,
     logOut,
-    setTheme,
+    clusterTone,
     dismissToast,
     openLink: (toast) => location.assign(url(toast.link.path)),
     reportVisibility() {
@@ -78,13 +77,11 @@ export default {
       return route.path === page.path || route.path.startsWith(`${page.path}/`);
     },
     badge(page) {
-      const { tasks_total: tasks, nodes_online: online, nodes_total: nodes } = state.summary;
-      if (page.path === "/downloads" && tasks) return format.count(tasks);
+      const { tasks_by_status: counts = {}, nodes_online: online, nodes_total: nodes } = state.summary;
+      const unfinished = UNFINISHED.reduce((sum, status) => sum + (counts[status] || 0), 0);
+      if (page.path === "/downloads" && unfinished) return format.count(unfinished);
       if (page.path === "/nodes" && nodes && this.connected) return `${online}/${nodes}`;
       return "";
-    },
-    toggleTheme() {
-      setTheme(state.dark ? "light" : "dark");
     },
     undo(toast) {
       this.$emit("undo", toast.id);
@@ -141,12 +138,8 @@ export default {
     <div class="ac-sidebar-footer">
       <button class="ac-nav ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" :title="slowText" @click="$emit('slow')"><Icon name="gauge"/><span>{{ t('slow.mode') }}</span><small v-if="summary.speed_limit">{{ format.speed(summary.speed_limit) }}</small></button>
       <button v-if="summary.mode === 'locked'" class="ac-nav" type="button" :title="t('account.log_out')" @click="logOut"><Icon name="log-out"/><span>{{ t('account.log_out') }}</span></button>
-      <div class="ac-segments" role="group" :aria-label="t('theme.label')">
-        <button v-for="(icon, theme) in themes" :key="theme" type="button" :aria-pressed="state.theme === theme ? 'true' : 'false'"
-          :aria-label="t('theme.' + theme)" :title="t('theme.' + theme)" @click="setTheme(theme)"><Icon :name="icon"/></button>
-      </div>
       <a v-if="summary.node" class="ac-connected-node" :href="url('/nodes/' + summary.node.id)">
-        <i :class="connected ? 'ac-dot ac-dot-ok' : 'ac-dot ac-dot-error'"></i>
+        <i :class="'ac-dot ac-dot-' + (connected ? clusterTone() : 'error')"></i>
         <span><b><bdi>{{ summary.node.name }}</bdi></b><small>{{ summary.nodes_total > 1 ? t('nav.connected_node', {n: summary.nodes_total - 1}) : t('nav.only_node') }}</small></span>
       </a>
     </div>
@@ -155,11 +148,9 @@ export default {
     <a class="ac-brand" :href="url('/')"><span class="ac-logo"><Icon name="logo"/></span><span>Aria Cluster</span></a>
     <a class="ac-icon-button" :href="url('/downloads?focus=search')" :aria-label="t('nav.search')"><Icon name="search"/></a>
     <button class="ac-icon-button ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" @click="$emit('slow')"><Icon name="gauge"/></button>
-    <button class="ac-icon-button" type="button" :aria-label="t('theme.toggle')" @click="toggleTheme"><Icon :name="state.dark ? 'sun' : 'moon'"/></button>
-    <a class="ac-icon-button" :href="url('/settings')" :aria-label="t('nav.settings')"><Icon name="settings"/></a>
   </div>
   <nav class="ac-bottom" :aria-label="t('nav.label')">
-    <a v-for="p in pages.slice(0, -2)" :key="p.path" :href="url(p.path)" :aria-current="isCurrent(p) ? 'page' : null">
+    <a v-for="p in pages" :key="p.path" :href="url(p.path)" :aria-current="isCurrent(p) ? 'page' : null">
       <Icon :name="p.icon"/><span>{{ t(p.key) }}</span>
     </a>
   </nav>

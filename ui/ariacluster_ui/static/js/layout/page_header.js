@@ -2,9 +2,9 @@
 import {
   Icon,
   absenceOf,
+  clusterTone,
   completedInBackground,
   format,
-  isMissing,
   lastView,
   loadSnapshot,
   state,
@@ -19,7 +19,7 @@ let lastTopics = null;
 
 export default {
   components: { Copyable, Icon },
-  props: { title: String, topics: Array, showSpeed: Boolean, back: String, backText: String },
+  props: { title: String, topics: Array, showSpeed: Boolean, showAttention: Boolean, back: String, backText: String },
   emits: ["add", "home", "join"],
   data: () => ({ state, expanded: false }),
   computed: {
@@ -36,21 +36,17 @@ export default {
     },
     speed: () => state.summary.down,
     attentionText: () => t("header.attention", { n: state.summary.needs_attention }),
-    tone() {
-      if (state.summary.needs_attention || state.summary.problems?.some((problem) => problem.setting)) return "warn";
-      if (state.summary.alone || state.summary.private) return "plain";
-      return state.summary.leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
-    },
+    tone: clusterTone,
     // "All 3 nodes online", or how many are, and why the others are not.
     nodeTexts() {
       const { alone, node, nodes_online: n, nodes_total: all } = state.summary;
       if (alone) return [t("header.standalone", { node: node.name })];
-      const absent = Object.values(state.nodes).filter((one) => one.status === "offline");
+      const absent = Object.values(state.nodes).filter((other) => other.status === "offline");
       const texts = [n === all ? t("header.all_online", { n }) : t("header.online", { n, all })];
       if (absent.length === 1)
         texts.push(t("header.absent", { node: absent[0].name, status: absenceOf(absent[0].id) }));
       for (const reason of absent.length > 1 ? ["asleep", "stopped"] : []) {
-        const count = absent.filter((one) => one.shown_status === reason).length;
+        const count = absent.filter((other) => other.shown_status === reason).length;
         if (count) texts.push(t(`header.${reason}`, { n: count }));
       }
       return state.phone ? texts.slice(-1) : texts;
@@ -96,9 +92,8 @@ export default {
       <p v-else-if="summary.nodes_total !== undefined" class="ac-cluster-status">
         <i :class="'ac-dot ac-dot-' + tone"></i>
         <span>{{ nodeTexts.join(' · ') }}</span>
-        <template v-if="summary.leader"><span class="ac-sep ac-desktop-only">·</span><span class="ac-desktop-only ac-leader"><Icon name="crown"/>{{ t('header.leader', {name: summary.leader.name}) }}</span></template>
         <template v-if="speed >= 1 && showSpeed && !back"><span class="ac-sep">·</span><span class="ac-num" :title="t('kpi.down')">↓ {{ formatSpeed(speed) }}</span></template>
-        <a v-if="summary.needs_attention" class="ac-pill ac-tone-warn" :href="url('/downloads?show=attention')" :aria-label="attentionText"><Icon name="triangle-alert"/>{{ state.phone ? formatCount(summary.needs_attention) : attentionText }}</a>
+        <a v-if="summary.needs_attention && showAttention" class="ac-pill ac-tone-warn" :href="url('/downloads?show=attention')" :aria-label="attentionText"><Icon name="triangle-alert"/>{{ state.phone ? formatCount(summary.needs_attention) : attentionText }}</a>
         <a v-if="summary.slow_mode" class="ac-pill ac-tone-warn" :href="url('/settings?focus=slow_speed_limit')"><Icon name="gauge"/>{{ t('slow.limit', {speed: formatSpeed(summary.speed_limit)}) }}</a>
         <template v-if="summary.stale && !summary.alone"><span class="ac-sep">·</span><span>{{ t('header.stale') }}</span></template>
       </p>

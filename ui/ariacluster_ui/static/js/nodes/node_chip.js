@@ -1,4 +1,4 @@
-// The color and the name of a node.
+// The color and the name of a node, and the color of the whole cluster.
 import { url } from "ariacluster/browser/url.js";
 import { state } from "ariacluster/state.js";
 
@@ -16,6 +16,14 @@ export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
 
 // Whether a node is offline although it should be on. A node that works on its own can't tell.
 export const isMissing = (node) => node.shown_status === "offline" && !state.summary.alone;
+
+// The color of the dot that sums up the cluster. It is green only if nothing waits for the user.
+export function clusterTone() {
+  const { needs_attention: stuck, problems = [], alone, private: isPrivate, leader } = state.summary;
+  if (stuck || problems.some((problem) => problem.tone !== "plain")) return "warn";
+  if (alone || isPrivate) return "plain";
+  return leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
+}
 
 export const NodeChip = {
   props: { id: String, link: Boolean },

@@ -26,8 +26,7 @@ export default {
         { name: t("fact.up_limit"), text: limit(node.up_limit) },
         { name: t("fact.peak"), text: node.peak || node.down ? format.speed(Math.max(node.peak, node.down)) : "—" },
         { name: t("fact.version"), text: node.version },
-        { name: t("fact.engine"), text: node.aria2_version ? `aria2 ${node.aria2_version}` : "—" },
-        { name: t("fact.id"), text: node.id, mono: true },
+        { name: t("fact.folder"), text: node.folder, mono: true, wide: true },
       ];
     },
     draining() {
@@ -53,7 +52,7 @@ export default {
   <div class="ac-node-header-top">
     <span class="ac-letter-tile ac-large" :style="{background: view.fill}">{{ view.letter }}</span>
     <div class="ac-node-header-name"><span class="ac-tags"><span :class="'ac-pill ac-tone-' + view.pill.tone"><Icon :name="view.pill.icon"/>{{ view.pill.text }}</span><span v-for="tag in view.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
-      <small class="ac-muted">{{ t('role.' + view.role) }}<template v-if="view.uptimeText"> · {{ view.uptimeText }}</template></small></div>
+      <small class="ac-muted">{{ view.uptimeText }}</small></div>
     <div class="ac-node-header-speeds"><span class="ac-down"><Icon name="arrow-down"/>{{ speed(view.down) }}</span><span class="ac-up"><Icon name="arrow-up"/>{{ speed(view.up) }}</span><Slots :node="view"/></div>
     <div class="ac-node-header-actions">
       <a class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
@@ -66,7 +65,7 @@ export default {
   <p v-if="view.problem" class="ac-warning">{{ translate(view.problem) }}</p>
   <p v-if="draining" class="ac-warning">{{ [draining, ...view.stop_warnings.map(translate)].join(' ') }}</p>
   <div class="ac-node-header-body"><LoadBars :node="view"/>
-    <dl class="ac-facts"><div v-for="f in facts" :key="f.name"><dt>{{ f.name }}</dt><dd :class="['ac-truncate', f.mono && 'ac-mono']" :title="f.text">{{ f.text }}</dd></div></dl></div>
+    <dl class="ac-facts"><div v-for="f in facts" :key="f.name" :class="f.wide && 'ac-wide-field'"><dt>{{ f.name }}</dt><dd :class="['ac-truncate', f.mono && 'ac-mono']" :title="f.text">{{ f.text }}</dd></div></dl></div>
 </div>
 <div v-else-if="state.ready" class="ac-card ac-empty"><Icon name="server"/><b>{{ t('node.not_found') }}</b><p>{{ t('node.not_found_text') }}</p><a class="ac-button" :href="url('/nodes')">{{ t('nodes.back') }}</a></div>`,
 };

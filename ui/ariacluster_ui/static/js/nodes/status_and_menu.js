@@ -1,7 +1,8 @@
-// What the cards, the table and the page of a node share.
+// The parts that the card and the page of a node share.
 import { chosenLanguage, format, isMissing, nodeColor, sparkline, state, t, url } from "ariacluster";
 import { carriedPreferences } from "ariacluster/browser/preferences.js";
 
+const SPEED_POINTS = 150;
 const DEFAULT_PORT = /:8000$/;
 const OFFLINE_ICONS = { offline: "cloud-off", asleep: "moon", stopped: "power-off" };
 
@@ -95,18 +96,12 @@ export const Slots = {
 };
 
 export const SpeedLine = {
-  props: {
-    id: String,
-    fill: String,
-    width: { type: Number, default: 240 },
-    height: { type: Number, default: 34 },
-    points: { type: Number, default: 150 },
-  },
+  props: { id: String, fill: String },
   computed: {
     path() {
       const speeds = state.speedHistory.nodes[this.id] || [];
-      return sparkline(speeds.slice(-this.points), this.width, this.height, { top: 3, minPoints: 30 });
+      return sparkline(speeds.slice(-SPEED_POINTS), 240, 34, { top: 3, minPoints: 30 });
     },
   },
-  template: `<svg class="ac-sparkline" :viewBox="'0 0 ' + width + ' ' + height" preserveAspectRatio="none" aria-hidden="true" :style="{'--tone': fill}"><path :d="path.line"/><path class="ac-area" :d="path.area"/></svg>`,
+  template: `<svg class="ac-sparkline" viewBox="0 0 240 34" preserveAspectRatio="none" aria-hidden="true" :style="{'--tone': fill}"><path :d="path.line"/><path class="ac-area" :d="path.area"/></svg>`,
 };

@@ -29,10 +29,8 @@ export default {
   },
   template: `
 <div class="ac-settings">
-  <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="puzzle"/><h2>{{ t('connect.programs') }}</h2><p>{{ t('connect.programs_text') }}</p></div>
-    <div class="ac-access-actions"><a class="ac-button" :href="url('/connect')"><Icon name="link"/>{{ t('nav.connect') }}</a></div></section>
   <section v-if="mode === 'open'" class="ac-card ac-section"><div class="ac-section-head"><Icon name="lock-open"/><h2>{{ t('account.title') }}</h2><p>{{ t('settings.open') }}</p></div>
-    <div class="ac-access-actions"><button type="button" class="ac-button" @click="openForm('/lock')"><Icon name="lock"/>{{ t('account.lock') }}</button></div></section>
+    <div class="ac-access-actions"><button type="button" class="ac-button" @click="openForm('/lock')"><Icon name="lock"/>{{ t('first_steps.password') }}</button></div></section>
   <template v-else-if="mode">
     <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="lock"/><h2>{{ t('account.title') }}</h2><p>{{ t('settings.locked') }}</p></div>
       <div class="ac-access-actions">

@@ -2,13 +2,11 @@
 // /settings?focus=NAME leads to the field of a setting.
 import {
   Icon,
-  PALETTES,
   canNotify,
   chooseLanguage,
   chosenLanguage,
   languages,
   notifies,
-  palette,
   queryParams,
   setNotifies,
   setQuery,
@@ -16,14 +14,15 @@ import {
   showToast,
   state,
   t,
-  url,
 } from "ariacluster";
+import { SaveTo } from "ariacluster/controls/save_to.js";
+import { DownloadFolders } from "ariacluster/settings/download_folders.js";
 import { WeeklyHours, slowModeText } from "ariacluster/settings/weekly_hours.js";
 
 // `fields` are text fields. The template adds the other controls of a section.
 const COMMON = [
-  { name: "downloads", icon: "download", fields: ["deliver_to", "max_downloads"] },
-  { name: "speed", icon: "gauge", fields: ["speed_limit", "slow_speed_limit", "upload_limit"] },
+  { name: "downloads", icon: "download", fields: ["max_downloads"] },
+  { name: "speed", icon: "gauge", fields: ["speed_limit", "upload_limit", "slow_speed_limit"] },
   { name: "notify", icon: "bell", fields: ["notify"] },
 ];
 const ADVANCED = [
@@ -39,9 +38,6 @@ const EVENTS = ["task_completed", "task_failed", "node_lost", "node_problem"];
 const THEMES = { light: "sun", auto: "monitor", dark: "moon" };
 const SAVE_TIMEOUT_MS = 12000;
 
-// Opens this web app with the address of the page that the user is looking at.
-const BOOKMARKLET = `javascript:void open("${location.origin}${url("/?add=")}"+encodeURIComponent(location.href))`;
-
 const copy = (values) => JSON.parse(JSON.stringify(values));
 
 function difference(form, values) {
@@ -53,7 +49,7 @@ function difference(form, values) {
 addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
 
 export default {
-  components: { Icon, WeeklyHours },
+  components: { DownloadFolders, Icon, SaveTo, WeeklyHours },
   props: {
     values: Object,
     strategies: Array,
@@ -63,7 +59,7 @@ export default {
     saveCount: Number,
   },
   emits: ["load", "save", "test"],
-  setup: () => ({ palette, palettes: PALETTES, events: EVENTS }),
+  setup: () => ({ events: EVENTS }),
   data: () => ({
     state,
     form: null,
@@ -76,7 +72,7 @@ export default {
   }),
   computed: {
     notifies: () => notifies.value,
-    bookmarklet: () => BOOKMARKLET,
+    apiUrl: () => state.nodes[state.summary.node?.id]?.api_url,
     notifyOn: {
       get() {
         return this.form.notify_on.split(",").filter(Boolean);
@@ -131,9 +127,6 @@ export default {
     setNotifies,
     chooseLanguage,
     slowModeText,
-    addMagnets() {
-      navigator.registerProtocolHandler("magnet", `${location.origin}${url("/?add=%s")}`);
-    },
     save() {
       if (!this.changeCount || this.busy) return;
       this.busy = true;
@@ -168,19 +161,21 @@ export default {
   },
   template: `
 <form class="ac-settings" @submit.prevent="save">
-  <template v-if="form">
-    <component v-for="(sections, tag) in groups" :is="tag" :key="tag" class="ac-sections">
+  <template v-for="(sections, tag) in groups" :key="tag">
+    <component v-if="form" :is="tag" class="ac-sections">
     <summary v-if="tag === 'details'" class="ac-card ac-section-head"><Icon name="chevron-right"/><b>{{ t('settings.advanced') }}</b><span>{{ t('settings.advanced_text') }}</span></summary>
     <section v-for="section in sections" :key="section.name" class="ac-card ac-section"><div class="ac-section-head"><Icon :name="section.icon"/><h2>{{ t('settings.section.' + section.name) }}</h2><p>{{ t('settings.section.' + section.name + '.text') }}</p></div>
       <div class="ac-section-fields">
+        <label v-if="section.name === 'downloads'" class="ac-field"><span>{{ t('set.deliver_to') }}</span><SaveTo v-model="form.deliver_to"/><small>{{ t('set.deliver_to.help') }}</small></label>
         <label v-for="f in section.fields" :key="f" :class="['ac-field', f === 'notify' && 'ac-wide-field']"><span>{{ t('set.' + f) }}</span>
           <input type="text" :name="f" v-model="form[f]" :placeholder="t('set.' + f + '.none')" autocomplete="off" spellcheck="false" :aria-invalid="errorField === f ? 'true' : null"><small>{{ t('set.' + f + '.help') }}</small></label>
+        <DownloadFolders v-if="section.name === 'downloads'"/>
         <div v-if="section.name === 'strategy'" class="ac-choices ac-wide-field" role="radiogroup" :aria-label="t('set.strategy')">
           <label v-for="o in strategies" :key="o" :class="['ac-choice', form.strategy === o && 'ac-selected']"><input type="radio" name="strategy" :value="o" v-model="form.strategy"><span><b>{{ t('strategy.' + o) }}</b><small>{{ t('strategy.' + o + '.text') }}</small></span></label></div>
         <label v-if="section.name === 'data'" class="ac-check ac-wide-field"><input type="checkbox" name="relay" v-model="form.relay"><span>{{ t('set.relay') }}<small class="ac-muted">{{ t('set.relay.help') }}</small></span></label>
         <WeeklyHours v-if="section.name === 'speed'" :model-value="form.slow_hours" @update:model-value="setHours"/>
         <p v-if="section.name === 'speed' && values.slow_mode !== 'auto'" class="ac-warning ac-wide-field">{{ slowModeText({mode: values.slow_mode, until: slowModeUntil}) }}</p>
-        <fieldset v-if="section.name === 'notify'" class="ac-choices ac-wide-field"><legend>{{ t('set.notify_on') }}</legend>
+        <fieldset v-if="section.name === 'notify' && values.notify" class="ac-choices ac-wide-field"><legend>{{ t('set.notify_on') }}</legend>
           <label v-for="kind in events" :key="kind" class="ac-check"><input type="checkbox" :value="kind" v-model="notifyOn" :disabled="form.notify_on === kind">{{ t('set.notify_on.' + kind) }}</label></fieldset>
         <p v-if="section.name === 'notify' && values.notify"><button type="button" class="ac-button" :disabled="'notify' in changes" @click="$emit('test')"><Icon name="bell"/>{{ t('notify.test') }}</button></p>
         <div v-if="section.name === 'limits'" class="ac-field ac-wide-field"><span>{{ t('set.origin_limits') }}</span>
@@ -188,19 +183,19 @@ export default {
           <button type="button" class="ac-button" @click="addLimit"><Icon name="plus"/>{{ t('set.server_add') }}</button><small>{{ t('set.origin_limits.help') }}</small></div>
       </div></section>
     </component>
+    <div v-else-if="!error" class="ac-skeleton"></div>
+    <template v-if="tag === 'div'">
+    <slot name="access"></slot>
+    <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="sun"/><h2>{{ t('theme.label') }}</h2><p>{{ t('settings.appearance_text') }}</p></div>
+      <div class="ac-section-fields"><div class="ac-segments ac-themes" role="group" :aria-label="t('theme.label')"><button v-for="(icon, theme) in themes" :key="theme" type="button" :aria-pressed="state.theme === theme ? 'true' : 'false'" @click="setTheme(theme)"><Icon :name="icon"/>{{ t('theme.' + theme) }}</button></div>
+        <label class="ac-field"><span>{{ t('language.label') }}</span><select name="language" :value="chosenLanguage" @change="chooseLanguage($event.target.value)"><option value="">{{ t('language.auto') }}</option><option v-for="(name, code) in languages" :key="code" :value="code" :lang="code">{{ name }}</option></select></label>
+        <label class="ac-check"><input type="checkbox" name="browser_notify" :checked="notifies" :disabled="!canNotify" @change="setNotifies($event.target.checked)"><span>{{ t('notify.setting') }}<small v-if="!canNotify" class="ac-muted">{{ t('notify.insecure') }}</small></span></label></div></section>
+    <slot name="programs"></slot>
+    </template>
   </template>
-  <template v-else-if="!error"><div class="ac-skeleton"></div><div class="ac-skeleton"></div></template>
-  <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="sun"/><h2>{{ t('theme.label') }}</h2><p>{{ t('settings.appearance_text') }}</p></div>
-    <div class="ac-section-fields"><div class="ac-segments ac-themes" role="group" :aria-label="t('theme.label')"><button v-for="(icon, theme) in themes" :key="theme" type="button" :aria-pressed="state.theme === theme ? 'true' : 'false'" @click="setTheme(theme)"><Icon :name="icon"/>{{ t('theme.' + theme) }}</button></div>
-      <div class="ac-palettes" role="radiogroup" :aria-label="t('palette.label')"><input v-for="one in palettes" :key="one" type="radio" name="palette" :value="one" v-model="palette" :data-palette="one" :aria-label="t('palette.' + one)" :title="t('palette.' + one)"></div>
-      <label class="ac-field"><span>{{ t('language.label') }}</span><select name="language" :value="chosenLanguage" @change="chooseLanguage($event.target.value)"><option value="">{{ t('language.auto') }}</option><option v-for="(name, code) in languages" :key="code" :value="code" :lang="code">{{ name }}</option></select></label>
-      <label class="ac-check"><input type="checkbox" name="notify" :checked="notifies" :disabled="!canNotify" @change="setNotifies($event.target.checked)"><span>{{ t('notify.setting') }}<small v-if="!canNotify" class="ac-muted">{{ t('notify.insecure') }}</small></span></label></div></section>
-  <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="puzzle"/><h2>{{ t('browser.title') }}</h2><p>{{ t('browser.text') }}</p></div>
-    <div class="ac-section-fields"><p class="ac-field"><a class="ac-button" :href="bookmarklet" @click.prevent><Icon name="download"/>{{ t('browser.bookmarklet') }}</a> <small>{{ t('browser.bookmarklet_help') }}</small></p>
-      <p class="ac-field"><button type="button" class="ac-button" :disabled="!canNotify" @click="addMagnets"><Icon name="magnet"/>{{ t('browser.magnets') }}</button><small>{{ t('browser.magnets_help') }}</small></p></div></section>
   <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="info"/><h2>{{ t('settings.about') }}</h2></div>
-    <dl class="ac-facts"><div><dt>{{ t('about.cluster') }}</dt><dd>{{ state.summary.cluster }}</dd></div><div><dt>{{ t('about.node') }}</dt><dd class="ac-truncate"><bdi>{{ state.summary.node?.name }}</bdi></dd></div><div><dt>{{ t('fact.version') }}</dt><dd>{{ state.summary.version }}</dd></div><div class="ac-wide-field"><dt>{{ t('about.api') }}</dt><dd class="ac-mono">{{ state.summary.url }}</dd></div></dl>
-    <p class="ac-shortcuts-hint"><kbd>?</kbd> {{ t('shortcuts.title') }}</p></section>
+    <dl class="ac-facts"><div><dt>{{ t('about.cluster') }}</dt><dd>{{ state.summary.cluster }}</dd></div><div><dt>{{ t('about.node') }}</dt><dd class="ac-truncate"><bdi>{{ state.summary.node?.name }}</bdi></dd></div><div><dt>{{ t('fact.version') }}</dt><dd>{{ state.summary.version }}</dd></div></dl>
+    <p class="ac-help"><span class="ac-desktop-only"><kbd>?</kbd> {{ t('shortcuts.title') }}</span><span>{{ t('about.command_line') }} <code class="ac-mono">ariacluster --help</code></span><a v-if="apiUrl" :href="apiUrl + '/docs'" target="_blank">{{ t('about.api') }}</a></p></section>
   <p v-if="error && !changeCount" class="ac-form-error" role="alert"><Icon name="circle-alert"/>{{ error }}</p>
   <Transition name="ac-toast"><div v-if="changeCount" class="ac-savebar"><span v-if="error" class="ac-danger" role="alert">{{ error }}</span><span v-else>{{ t('settings.changed', {n: changeCount}) }}</span><button type="button" class="ac-button ac-subtle" @click="discard">{{ t('settings.discard') }}</button><button type="submit" class="ac-button ac-primary" :disabled="busy">{{ t('save') }}</button></div></Transition>
 </form>`,

@@ -1,9 +1,13 @@
 // The values to enter in an aria2 client, named and ordered as in its own form, and those for clients of Hugging Face.
-import { Icon, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
+// The section is open while the URL names a `program`.
+import { Icon, canNotify, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { copyAndConfirm } from "ariacluster/controls/copyable.js";
 
 const PROGRAMS = ["sonarr", "ariang", "extension", "hub", "other"];
 const ROOT = "/downloads"; // the name of the download folder on every node
+
+// Opens this web app with the address of the page that the user is looking at.
+const BOOKMARKLET = `javascript:void open("${location.origin}${url("/?add=")}"+encodeURIComponent(location.href))`;
 
 // `rows`: {label, help} with a `value` to copy, a `text` to read, or `token` for the button that creates one.
 const ValueList = {
@@ -26,23 +30,21 @@ const names = (nodes) => nodes.join(", ");
 export default {
   components: { Icon, ValueList },
   emits: ["load", "seeding", "token"],
-  data: () => ({ setup: null, limits: {}, programs: PROGRAMS }),
+  data: () => ({ setup: null, limits: {}, programs: PROGRAMS, bookmarklet: BOOKMARKLET, canNotify }),
   created() {
-    this.unsubscribe = onMessage("client_setup", ({ setup, limits }) => Object.assign(this, { setup, limits }));
+    this.subscriptions = [onMessage("client_setup", this.show), onMessage("settings_saved", this.load)];
   },
   mounted() {
-    this.$emit("load", null);
+    this.load();
   },
   unmounted() {
-    this.unsubscribe();
+    for (const unsubscribe of this.subscriptions) unsubscribe();
   },
-  watch: {
-    version() {
-      if (state.summary.connected) this.$emit("load", null);
-    },
-  },
+  watch: { version: "load", isOpen: "load" },
   computed: {
     version: () => [state.summary.connected, state.summary.node?.id, state.summary.access_version].join(),
+    isOpen: () => queryParams().has("program"),
+    isOtherNode: ({ setup }) => setup.node.id !== state.summary.node?.id,
     program: () => PROGRAMS.find((name) => name === queryParams().get("program")) || PROGRAMS[0],
     connection() {
       const { host, port, api_port: apiPort, https, secret: kind } = this.setup;
@@ -51,7 +53,7 @@ export default {
       const secret =
         kind === "token"
           ? { ...choice("secret"), token: true, help: this.program === "ariang" ? t("connect.admin_token") : "" }
-          : choice("secret", t(`connect.secret.${kind}`));
+          : choice("secret", t(`connect.secret.${kind}`, { node: this.setup.node.name }));
       const jsonRpc = row("json_url", address("http", "/jsonrpc"));
       const hub = [row("hub_endpoint", `export HF_ENDPOINT=${address("http", "/hf", apiPort)}`)];
       if (kind === "token") hub.push(row("hub_token", "export HF_TOKEN=", t("connect.hub_token")), secret);
@@ -77,7 +79,8 @@ export default {
       }[this.program];
     },
     // A node in a container doesn't know the address at which its ports are published.
-    otherHost({ setup }) {
+    otherHost({ setup, isOtherNode }) {
+      if (isOtherNode) return "";
       const host = location.hostname.replace(/[[\]]/g, "");
       return [setup.host, "localhost", "127.0.0.1", "::1"].includes(host) ? "" : host;
     },
@@ -102,28 +105,48 @@ export default {
         }));
     },
   },
-  methods: { t, url, setQuery },
+  methods: {
+    t,
+    setQuery,
+    load() {
+      if (this.isOpen && state.summary.connected) this.$emit("load", null);
+    },
+    async show({ setup, limits }) {
+      const isFirst = !this.setup;
+      Object.assign(this, { setup, limits });
+      await this.$nextTick();
+      if (isFirst) this.$el.scrollIntoView({ block: "start" });
+    },
+    addMagnets() {
+      navigator.registerProtocolHandler("magnet", `${location.origin}${url("/?add=%s")}`);
+    },
+  },
   template: `
-<div class="ac-settings ac-connect">
-  <p class="ac-muted">{{ t(program === 'hub' ? 'connect.hub_intro' : 'connect.intro') }}</p>
+<details class="ac-sections ac-connect" :open="isOpen" @toggle="setQuery({program: $event.target.open ? program : null})">
+  <summary name="programs" class="ac-card ac-section-head"><Icon name="chevron-right"/><b>{{ t('connect.title') }}</b><span>{{ t('connect.programs_text') }}</span></summary>
   <div class="ac-filters" role="group" :aria-label="t('connect.program')"><button v-for="name in programs" :key="name" type="button" class="ac-filter" :aria-pressed="name === program ? 'true' : 'false'" @click="setQuery({program: name})">{{ t('connect.program.' + name) }}</button></div>
+  <p v-if="program === 'hub'" class="ac-muted">{{ t('connect.hub_intro') }}</p>
   <div v-if="!setup" class="ac-skeleton"></div>
   <template v-else>
+    <section v-if="program === 'extension'" class="ac-card ac-section"><div class="ac-section-head"><Icon name="puzzle"/><h2>{{ t('browser.title') }}</h2><p>{{ t('browser.text') }}</p></div>
+      <div class="ac-section-fields"><p class="ac-field"><a class="ac-button" :href="bookmarklet" @click.prevent><Icon name="download"/>{{ t('browser.bookmarklet') }}</a> <small>{{ t('browser.bookmarklet_help') }}</small></p>
+        <p class="ac-field"><button type="button" class="ac-button" :disabled="!canNotify" @click="addMagnets"><Icon name="magnet"/>{{ t('browser.magnets') }}</button><small>{{ t('browser.magnets_help') }}</small></p></div></section>
     <section class="ac-card ac-section" :aria-label="t('connect.connection')"><div class="ac-section-head"><Icon name="link"/><h2>{{ t('connect.connection') }}</h2><p>{{ t('connect.where.' + program) }}</p></div>
       <div class="ac-connect-body">
         <p v-if="setup.local_only" class="ac-warning">{{ t('connect.local_only', {node: setup.node.name}) }}</p>
         <p v-else-if="setup.sleeps" class="ac-warning">{{ t('connect.sleeps', {node: setup.node.name}) }}</p>
+        <p v-else-if="isOtherNode" class="ac-muted">{{ t('connect.always_on', {node: setup.node.name}) }}</p>
         <ValueList :rows="connection" @token="$emit('token', program === 'other' ? '' : program)"/>
         <small v-if="otherHost" class="ac-muted">{{ t('connect.other_host', {host: otherHost}) }}</small>
-        <small v-if="program === 'ariang' && setup.secret === 'none'" class="ac-muted">{{ t('connect.ariang_origin') }}</small></div></section>
+        <small v-if="program === 'ariang' && ['none', 'unknown'].includes(setup.secret)" class="ac-muted">{{ t('connect.ariang_origin') }}</small></div></section>
     <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ t(program === 'sonarr' ? 'connect.files.mapping' : readsFiles ? 'connect.files.folder' : 'connect.files.text') }}</p></div>
       <div class="ac-connect-body">
-        <p v-if="setup.scattered" class="ac-warning"><b>{{ t('connect.scattered') }}</b> {{ t('connect.scattered_text', {setting: t('set.deliver_to')}) }} <a :href="url('/settings?focus=deliver_to')">{{ t('connect.open_settings') }}</a></p>
+        <p v-if="setup.scattered" class="ac-warning"><b>{{ t('connect.scattered') }}</b> {{ t('connect.scattered_text', {setting: t('set.deliver_to')}) }} <button type="button" class="ac-text-button" @click="setQuery({focus: 'deliver_to'})">{{ t('problem.setting') }}</button></p>
         <ValueList :rows="paths"/>
-        <small v-if="readsFiles" class="ac-muted">{{ program === 'sonarr' ? t('connect.mapping_help') : t('connect.alias_help', {setting: t('set.path_aliases')}) }} <a v-if="program !== 'sonarr'" :href="url('/settings?focus=path_aliases')">{{ t('connect.open_settings') }}</a></small></div></section>
+        <small v-if="readsFiles" class="ac-muted">{{ program === 'sonarr' ? t('connect.mapping_help') : t('connect.alias_help', {setting: t('set.path_aliases')}) }} <button v-if="program !== 'sonarr'" type="button" class="ac-text-button" @click="setQuery({focus: 'path_aliases'})">{{ t('problem.setting') }}</button></small></div></section>
     <section v-if="program !== 'hub'" class="ac-card ac-section" :aria-label="t('connect.seeding')"><div class="ac-section-head"><Icon name="arrow-up"/><h2>{{ t('connect.seeding') }}</h2><p>{{ t('connect.seeding.text') }}</p></div>
       <div class="ac-connect-body"><ValueList v-if="seeding.length" :rows="seeding"/><p v-else>{{ t('connect.seeding.off') }}</p>
         <button type="button" class="ac-button" @click="$emit('seeding')"><Icon name="pencil"/>{{ t('connect.seeding.edit') }}</button></div></section>
   </template>
-</div>`,
+</details>`,
 };

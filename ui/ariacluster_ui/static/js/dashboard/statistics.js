@@ -1,4 +1,5 @@
 // Bytes per day as stacked bars, their totals, and the data caps. The view is in the URL (`by`, `span`).
+// A year has many numbers, so they are loaded only while this part of the dashboard is in view.
 import { COLORS, Icon, format, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { chartScale } from "ariacluster/controls/chart_scale.js";
 
@@ -37,6 +38,9 @@ export default {
           return { name, total, fill: `var(--ac-node-${color})` };
         });
     },
+    hasTags: ({ statistics }) => statistics.days.some((usage) => Object.keys(usage.tags).length),
+    // With one uplink and no cap, the month would only repeat the totals.
+    showsUplinks: ({ statistics }) => statistics.uplinks.length > 1 || statistics.uplinks.some((uplink) => uplink.cap),
     highest() {
       return Math.max(...this.days.map(({ total }) => total));
     },
@@ -56,7 +60,7 @@ export default {
     // The totals of the day that the user points at, or else of all days.
     totals() {
       const day = this.days[this.pointed];
-      const rows = this.series.map((one) => ({ ...one, total: day ? day.bytes.get(one.name) || 0 : one.total }));
+      const rows = this.series.map((row) => ({ ...row, total: day ? day.bytes.get(row.name) || 0 : row.total }));
       const title = day ? format.date(day.day) : t("statistics.days", { n: this.span });
       return { rows, title, all: sum(rows.map(({ total }) => total)) };
     },
@@ -65,11 +69,12 @@ export default {
     this.unsubscribe = onMessage("statistics", ({ statistics }) => {
       this.statistics = Object.freeze(statistics);
     });
-    this.$emit("load");
-    this.timer = setInterval(() => document.hidden || this.$emit("load"), REFRESH_MS);
+    this.observer = new IntersectionObserver((entries) => this.follow(entries.at(-1).isIntersecting));
+    this.observer.observe(this.$el);
   },
   unmounted() {
     this.unsubscribe();
+    this.observer.disconnect();
     clearInterval(this.timer);
   },
   methods: {
@@ -78,32 +83,38 @@ export default {
     setQuery,
     size: format.size,
     date: format.date,
+    follow(isInView) {
+      clearInterval(this.timer);
+      if (!isInView) return;
+      this.load();
+      this.timer = setInterval(this.load, REFRESH_MS);
+    },
+    load() {
+      if (!document.hidden && state.summary.connected !== false) this.$emit("load");
+    },
     point({ currentTarget, clientX }) {
       const { left, width } = currentTarget.getBoundingClientRect();
       this.pointed = Math.floor((this.span * (clientX - left)) / width);
     },
   },
   template: `
-<div v-if="statistics" class="ac-statistics">
-  <div class="ac-toolbar">
-    <div class="ac-segments"><button v-for="one in groups" :key="one" type="button" :aria-pressed="by === one" @click="setQuery({by: one})">{{ t('statistics.by.' + one) }}</button></div>
-    <div class="ac-segments"><button v-for="n in spans" :key="n" type="button" :aria-pressed="span === n" @click="setQuery({span: n})">{{ t('statistics.days', {n}) }}</button></div>
-  </div>
-  <div v-if="highest" class="ac-columns">
-    <section class="ac-card ac-days"><div class="ac-card-head"><h2>{{ t('statistics.per_day') }}</h2><small>{{ t('kpi.peak', {speed: size(highest)}) }}</small></div>
-      <div class="ac-days-plot" dir="ltr"><div class="ac-days-scale"><small v-for="bytes in scale" :key="bytes" class="ac-num">{{ size(bytes) }}</small></div>
+<div class="ac-statistics">
+  <div v-if="statistics?.days.length" class="ac-columns">
+    <section class="ac-card ac-days"><div class="ac-card-head"><h2>{{ t('statistics.per_day') }}</h2>
+        <div v-if="hasTags" class="ac-segments"><button v-for="name in groups" :key="name" type="button" :aria-pressed="by === name" @click="setQuery({by: name})">{{ t('statistics.by.' + name) }}</button></div>
+        <div class="ac-segments"><button v-for="n in spans" :key="n" type="button" :aria-pressed="span === n" @click="setQuery({span: n})">{{ t('statistics.days', {n}) }}</button></div></div>
+      <div v-if="!highest" class="ac-empty"><Icon name="chart"/><b>{{ t('statistics.none.' + by, {n: span}) }}</b></div>
+      <div v-else class="ac-days-plot" dir="ltr"><div class="ac-days-scale"><small v-for="bytes in scale" :key="bytes" class="ac-num">{{ size(bytes) }}</small></div>
       <svg :style="{'--steps': scale.length - 1}" :viewBox="'0 0 ' + span + ' 100'" preserveAspectRatio="none" role="img" :aria-label="t('statistics.per_day')" @pointermove="point" @pointerdown="point" @mouseleave="pointed = null">
         <rect v-if="pointed !== null" :x="pointed" width="1" height="100"/><path v-for="bar in bars" :key="bar.name" :d="bar.path" :fill="bar.fill"/></svg></div>
-      <p dir="ltr"><small>{{ date(days[0].day) }}</small><small>{{ t('day.today') }}</small></p></section>
+      <p v-if="highest" dir="ltr"><small>{{ date(days[0].day) }}</small><small>{{ t('day.today') }}</small></p></section>
     <section class="ac-card ac-totals"><div class="ac-card-head"><h2>{{ totals.title }}</h2><small>{{ size(totals.all) }}</small></div>
       <div v-for="row in totals.rows" :key="row.name" class="ac-usage"><bdi class="ac-truncate">{{ row.name || t('statistics.others') }}</bdi><span class="ac-num">{{ size(row.total) }}</span>
         <span class="ac-bar"><i :style="{width: 100 * row.total / (totals.all || 1) + '%', background: row.fill}"></i></span></div></section>
   </div>
-  <div v-else class="ac-card ac-empty"><Icon name="chart"/><b>{{ t('statistics.none.' + by, {n: span}) }}</b></div>
-  <section class="ac-card ac-uplinks"><div class="ac-card-head"><h2>{{ t('statistics.month') }}</h2><small>{{ t('statistics.resets', {day: date(statistics.resets_on)}) }}</small><a class="ac-more-link" :href="url('/settings?focus=data_cap')">{{ t('settings.section.data') }}<Icon name="chevron-right"/></a></div>
+  <section v-if="statistics && showsUplinks" class="ac-card ac-uplinks"><div class="ac-card-head"><h2>{{ t('statistics.month') }}</h2><small>{{ t('statistics.resets', {day: date(statistics.resets_on)}) }}</small><a class="ac-more-link" :href="url('/settings?focus=data_cap')">{{ t('statistics.set_cap') }}<Icon name="chevron-right"/></a></div>
     <div v-for="uplink in statistics.uplinks" :key="uplink.name" class="ac-usage"><span class="ac-truncate"><b>{{ uplink.name === 'default' ? t('statistics.default_uplink') : uplink.name }}</b> <bdi class="ac-muted">{{ uplink.nodes.join(', ') }}</bdi></span>
       <span class="ac-num">{{ size(uplink.used) }} {{ uplink.cap ? t('of', {size: size(uplink.cap)}) : '' }}</span>
       <span v-if="uplink.cap" :class="['ac-bar', uplink.used >= uplink.cap && 'ac-tone-error']"><i :style="{width: 100 * uplink.used / uplink.cap + '%'}"></i></span></div></section>
-</div>
-<div v-else class="ac-skeleton"></div>`,
+</div>`,
 };

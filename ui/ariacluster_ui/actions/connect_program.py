@@ -1,6 +1,5 @@
-"""`/connect`: the values to enter in Sonarr, AriaNg and other aria2 clients."""
+"""The section "Connect a program" of the settings: the values to enter in Sonarr, AriaNg and other aria2 clients."""
 
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -11,22 +10,19 @@ from ariacluster_ui.components import ConnectProgram
 from ariacluster_ui.dialog import open_dialog, text_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.presenters.nodes import always_on_setup
 from ariacluster_ui.presenters.task_limits import limit_text, parse_limits
 
 SEEDING = ("seed-ratio", "seed-time")
 
 
-def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
-    return {"/connect": lambda: build(layout)}
-
-
-def build(layout: Layout) -> None:
-    layout.start_page(t("nav.connect"))
+def add_connect_program(layout: Layout) -> None:
+    """Add the section to the page that is being built."""
     limits: dict[str, str] = {}
 
     async def load() -> None:
         with layout.showing_errors():
-            setup = await layout.store.client.client_setup()
+            setup = always_on_setup(await layout.store.client.client_setup(), layout.store.nodes.values())
             limits.update({name: limit_text(name, setup.seeding) for name in SEEDING})
             layout.send({"type": "client_setup", "setup": msgspec.to_builtins(setup), "limits": limits})
 

@@ -1,0 +1,38 @@
+// One line for each outcome: repeats are folded, and the steps of a download give way to its result.
+import { format, t, translate } from "ariacluster";
+
+const ATTEMPTS = new Set(["task_attempt_failed", "task_error"]);
+const RESULTS = new Set(["task_completed", "task_failed", "task_canceled"]);
+const STEPS = new Set(["task_submitted", "task_retried", "task_restarted", ...ATTEMPTS]);
+
+// Attempts are the same line even if they ran on different nodes, or failed in different words.
+const identityOf = (row) =>
+  JSON.stringify(ATTEMPTS.has(row.kind) ? [row.kind, row.to] : [row.kind, row.to, row.text, row.client]);
+
+// `rows`: the newest first. Each line is the newest of its rows, and `times` is their number.
+export function foldEvents(rows) {
+  const lines = new Map(); // by identity
+  const latest = new Map(); // by download: the line with its result, or else with its failed attempts
+  for (const row of rows) {
+    const identity = identityOf(row);
+    const later = latest.get(row.task);
+    if (lines.has(identity)) {
+      lines.get(identity).times += 1;
+    } else if (later && STEPS.has(row.kind)) {
+      later.client ||= row.client;
+    } else {
+      const line = { ...row, times: 1 };
+      lines.set(identity, line);
+      if (row.task && !later && (RESULTS.has(row.kind) || ATTEMPTS.has(row.kind))) latest.set(row.task, line);
+    }
+  }
+  return [...lines.values()];
+}
+
+// The sentence of a line, with its subject in bold.
+export const EventText = {
+  props: { line: Object },
+  computed: { parts: ({ line }) => format.splitAround(translate(line.text), line.name) },
+  methods: { t },
+  template: `<p><template v-for="(part, i) in parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template> <span v-if="line.times > 1" class="ac-tag">{{ t('activity.times', {n: line.times}) }}</span></p>`,
+};
