@@ -31,7 +31,8 @@ ALIASES = [
     Alias("create", "add"),
     Alias("tasks", "ls"),
     Alias("workers", "node status"),
-    Alias("add", "add", {"--group": "--as-folder"}),
+    Alias("add", "add", {"--group": "--as-folder", "--wait": "--watch"}),
+    Alias("sync", "sync", {"--wait": "--watch"}),
     Alias(
         "ls",
         "watch",

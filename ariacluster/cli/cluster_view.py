@@ -43,7 +43,6 @@ _LIST_COLUMNS = [
     Column(),
     Column("NODE", min_width=16),
     Column("STATUS"),
-    Column("ROLE", priority=9),
     Column("SLOTS"),
     Column("LIMITS", priority=3),
     Column("DOWN", right=True, priority=10),
@@ -86,7 +85,6 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
             _leader_mark(node),
             Cell(node.name if names.count(node.name) == 1 else f"{node.name} {node.id}", "bold"),
             node_state(node.shown_status),
-            Cell(_role(node)),
             _slots(node),
             Cell(_limits(node), "dim"),
             *_load(node),
@@ -109,12 +107,12 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("id", Text(plain(node.id))),
         (
             "status",
-            Text.assemble((state.text, state.style), ("  accepts tasks" if _accepts_tasks(node) else "", "dim")),
+            Text.assemble((state.text, state.style), ("  accepts downloads" if _accepts_tasks(node) else "", "dim")),
         ),
         ("draining", Text(plain(drain_sentence(node)), style="yellow")),
         *(("", Text(plain(warning), style="yellow")) for warning in drain_warnings(node)),
         ("problem", Text(plain(node.problem), style="red")),
-        ("role", Text(f"{LEADER} leader" if node.role == "leader" else _role(node))),
+        ("role", Text(f"{LEADER} leader" if node.role == "leader" else "")),
         ("address", Text(plain(host_port(node.address, node.port)))),
         ("slots", _slots(node)),
         ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
@@ -221,7 +219,7 @@ def task_count_lines(status: StatusResource, width: int) -> list[Text]:
     order += [state.value for state in TaskState if state.value not in order]
     counts = _shown_counts(status)
     order += [state for state in counts if state not in order]
-    pieces = [Text(units.plural(status.total_tasks, "task"), style="bold")]
+    pieces = [Text(units.plural(status.total_tasks, "download"), style="bold")]
     for state in order:
         if number := counts.get(state, 0):
             icon = TASK_ICONS.get(TaskState.FAILED if state == FILES_MISSING else state, UNKNOWN_ICON)
@@ -255,7 +253,7 @@ def drain_sentence(node: NodeResource) -> str:
             if node.stop_warnings
             else "empty: you can switch it off now"
         )
-    left = f"{units.plural(node.tasks_left, 'task')} left"
+    left = f"{units.plural(node.tasks_left, 'download')} left"
     if offline:
         return f"{left}; it is {node.shown_status}, so they restart on other nodes unless it comes back soon"
     if node.drain_until > datetime.now(UTC):
@@ -316,10 +314,6 @@ def _disk(node: NodeResource) -> Text:
     used = 1 - node.disk_free / node.disk_total
     line = bar(used, 20, style="red" if used > 0.95 else "green")
     return line.append(f"  {units.format_size(node.disk_free)} free of {units.format_size(node.disk_total)}")
-
-
-def _role(node: NodeResource) -> str:
-    return {"leader": "leader", "voter": "can lead"}.get(node.role, "member")
 
 
 def _accepts_tasks(node: NodeResource) -> bool:

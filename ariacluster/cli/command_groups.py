@@ -102,6 +102,9 @@ class CommandWithSections(TyperCommand):
                 with formatter.section(title):
                     formatter.write_dl(rows)
 
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+        _write_examples(self.epilog, formatter)
+
 
 class GroupWithSuggestions(TyperGroup):
     """A group that suggests commands in place of an unknown one, and keeps passwords out of usage errors."""
@@ -114,11 +117,20 @@ class GroupWithSuggestions(TyperGroup):
             ctx.fail(f"No such command {args[0]!r}." + (f" Did you mean {similar}?" if similar else ""))
         return super().resolve_command(ctx, args)
 
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """List the commands before the options, which few people need."""
+        self.format_commands(ctx, formatter)
+        with formatter.section("Options"):
+            formatter.write_dl([record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))])
+
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Wrap the summaries, which Typer would cut."""
         rows = [(name, command.get_short_help_str(limit=200)) for name, command in self.commands.items()]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
+
+    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+        _write_examples(self.epilog, formatter)
 
     def invoke(self, ctx: Any) -> Any:
         try:
@@ -223,6 +235,13 @@ def group(name: str, help: str, examples: list[str]) -> typer.Typer:
 def example_text(examples: list[str]) -> str:
     """Return the examples below a help text, one per line."""
     return "\n".join(["\b", "Examples:" if len(examples) > 1 else "Example:", *(f"  {line}" for line in examples)])
+
+
+def _write_examples(examples: str | None, formatter: Any) -> None:
+    """Write them as a section of their own. Typer would indent them as if they were part of the last one."""
+    if examples:
+        formatter.write_paragraph()
+        formatter.write_text(examples)
 
 
 def _parameter(name: str, annotation: Any, default: Any) -> inspect.Parameter:

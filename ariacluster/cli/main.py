@@ -32,7 +32,7 @@ EXAMPLES = [
 ]
 
 MORE_COMMANDS = (
-    "`ariacluster help --all` lists all commands: also those to watch, move and share downloads, log in to a server, "
+    "`ariacluster help --all` lists all commands: also those to watch, move and share downloads, give them a password, "
     "open the web app, start a node at boot, and find problems."
 )
 
@@ -99,17 +99,13 @@ class Program(GroupWithSuggestions):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         return super().parse_args(ctx, expand(args))
 
-    def format_options(self, ctx: Any, formatter: Any) -> None:
-        """List the commands before the options, which few people need."""
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
         for title, entries in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([row for name in entries for row in self._rows(name)])
-        with formatter.section("Options"):
-            formatter.write_dl([record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))])
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        formatter.write_paragraph()
-        formatter.write_text(example_text(EXAMPLES))
+        super().format_epilog(ctx, formatter)
         if not self.lists_all:
             formatter.write_paragraph()
             formatter.write_text(MORE_COMMANDS)
@@ -169,7 +165,7 @@ def common(
 def build(*, lists_all: bool = False) -> TyperGroup:
     """Return the whole command line. `lists_all`: its help lists all commands."""
     app = program()
-    app.callback(cls=Program, invoke_without_command=True)(common)
+    app.callback(cls=Program, invoke_without_command=True, epilog=example_text(EXAMPLES))(common)
     root = typer.main.get_group(app)
     assert isinstance(root, Program)
     root.lists_all = lists_all

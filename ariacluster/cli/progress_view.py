@@ -325,7 +325,7 @@ def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[s
 
 def _summary(watch: Watch, seconds: float) -> Text:
     states = [task.status for task in watch.tasks.values() if task.id not in watch.gone]
-    text = Text(units.plural(len(watch.tasks), "task"), style="bold").append(": ", style="bold")
+    text = Text(units.plural(len(watch.tasks), "download"), style="bold").append(": ", style="bold")
     parts = []
     for state in ("completed", "failed", "canceled", "paused"):
         if number := states.count(state):

@@ -149,22 +149,20 @@ def draw(state: DashboardState, width: int, height: int) -> list[Text]:
 
 
 def tree(nodes: Sequence[NodeResource]) -> list[tuple[str, NodeResource]]:
-    """Return the nodes with the branches of a tree: the leader on top, thinner branches for non-voting nodes.
+    """Return the nodes with the branches of a tree: the leader on top, and the others below it.
 
     Without a leader there are no branches.
     """
     leaders = [node for node in nodes if node.role == "leader"]
-    others = sorted(
-        (node for node in nodes if node.role != "leader"), key=lambda node: (node.role != "voter", node.name)
-    )
+    others = sorted((node for node in nodes if node.role != "leader"), key=lambda node: node.name)
     branches = [(f"{LEADER} ", node) for node in leaders]
     for position, node in enumerate(others):
         if not leaders:
             branch = "  "
         elif position == len(others) - 1:
-            branch = "└─" if node.role == "voter" else "└╌"
+            branch = "└─"
         else:
-            branch = "├─" if node.role == "voter" else "├╌"
+            branch = "├─"
         branches.append((branch, node))
     return branches
 
@@ -228,7 +226,7 @@ def _footer(state: DashboardState, width: int) -> Text:
         waiting = f"↻ reconnecting{'.' * (state.redraws % 4):<3}  "
         return Text(waiting, style="bold yellow").append(truncate(state.problem, width - len(waiting)), style="yellow")
     if state.stale and not state.status.cluster.works_alone:
-        sentence = f"{plain(state.status.node.name)} is out of contact with the leader. Data may be outdated."
+        sentence = f"{plain(state.status.node.name)} is out of contact with the cluster. Data may be outdated."
         return Text(truncate(sentence, width), style="yellow")
     return Text(elide(f"connected to {state.status.node.name}   {QUIT_HINT}", width), style="dim")
 

@@ -21,6 +21,12 @@ if TYPE_CHECKING:
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
 
+# The sections in the help of `add` and `edit`.
+FOLDERS = "Folders and models"
+REQUEST = "Link and server"
+TIMING = "When it runs"
+PLACEMENT = "Where it runs"
+
 ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_fields__} | {
     "url": "URL",
     "urls": "URL",
@@ -113,25 +119,31 @@ AllOption = Annotated[
     typer.Option("--all", "-a", help="All downloads to which the command applies.", rich_help_panel=FILTER_SECTION),
 ]
 ExcludeOption = Annotated[
-    list[str] | None, typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.")
+    list[str] | None,
+    typer.Option("--exclude", metavar="PATTERN", help="Leave out these files or subfolders.", rich_help_panel=FOLDERS),
 ]
 WatchOption = Annotated[
     bool,
     typer.Option(
         "--watch",
-        "--wait",
         "-w",
-        help="Show progress until all are finished and delivered. Ctrl-C stops watching only.",
+        help="Show the progress until the files have arrived. Ctrl-C stops watching only.",
     ),
 ]
 ReplaceOption = Annotated[
-    bool, typer.Option("--replace", help="Replace the files of a folder that have changed at its source.")
+    bool,
+    typer.Option(
+        "--replace", help="Replace the files of a folder that have changed at its source.", rich_help_panel=FOLDERS
+    ),
 ]
 
 EveryOption = Annotated[
     str | None,
     typer.Option(
-        "--every", metavar="INTERVAL", help="Sync a folder or model at this interval, such as 6h or 1d; or 'off'."
+        "--every",
+        metavar="INTERVAL",
+        help="Sync a folder or model at this interval, such as 6h or 1d; or 'off'.",
+        rich_help_panel=FOLDERS,
     ),
 ]
 

@@ -197,7 +197,7 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
-    reasons = [Cell(reason_text(task), _reason_style(task)) for task in tasks]
+    reasons = [Cell(reason_text(task) or _schedule(task), _reason_style(task)) for task in tasks]
     if width >= PIPE_WIDTH and any(reason.text for reason in reasons):  # one line per task, for grep
         rows = [[*_row(task, ids[task.id], now), reason] for task, reason in zip(tasks, reasons, strict=True)]
         lines = table([*_COLUMNS, Column("REASON", min_width=30)], rows, width)
@@ -212,6 +212,11 @@ def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whol
         for reason, mark in marks.items():
             lines += indent_wrapped(Text(f"{mark} "), Text(plain(reason.text), style=reason.style), width)
     return [*lines, Text(f"* {UNSYNCED}", style="dim")] if any(task.unsynced for task in tasks) else lines
+
+
+def _schedule(task: TaskResource) -> str:
+    sync = task.group.sync if task.group else None
+    return f"synced every {units.exact_duration(sync.every)}" if sync and sync.next_check_at else ""
 
 
 def _reason_style(task: TaskResource) -> str:

@@ -76,7 +76,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     removal = await laptop.ends(0)
     await status_shows(laptop, "2 downloads need attention")
     await laptop.run(printed_command(removal, "retry"))
-    await status_shows(laptop, r"4 tasks . 4 completed")
+    await status_shows(laptop, r"4 downloads . 4 completed")
     for name in ("holiday.mkv", "waiting.bin"):
         assert (home.workstation.facts.files / "Downloads/aria-cluster" / name).read_bytes() == CONTENT
 

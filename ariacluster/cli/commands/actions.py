@@ -16,6 +16,10 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    FOLDERS,
+    PLACEMENT,
+    REQUEST,
+    TIMING,
     EveryOption,
     describe_filter,
     node_on_this_machine,
@@ -57,7 +61,7 @@ class Action(NamedTuple):
     name: str
     """The name in the API."""
     past_tense: str
-    """For the result: `3 tasks paused`."""
+    """For the result: `3 downloads paused`."""
 
 
 PAUSE = Action("pause", "paused")
@@ -113,7 +117,7 @@ def add_to(app: typer.Typer) -> None:
 async def pause(invocation: Invocation, selection: Selection, yes: YesOption = False) -> int:
     """Pause downloads.
 
-    They keep their partial files, and others take their slots.
+    They keep their partial files, and others take their slots. `--all` pauses all of them.
     """
     return await _run_action(invocation, PAUSE, selection, yes)
 
@@ -191,42 +195,88 @@ async def rm(
 async def edit(
     invocation: Invocation,
     selection: Selection,
-    out: Annotated[
-        str | None, typer.Option("--out", "-O", metavar="NAME", help="File name; '' for the name from the server.")
+    deliver_to: Annotated[
+        str | None,
+        typer.Option(
+            "--deliver-to",
+            metavar="NODE",
+            help="Where to save the files; 'here' for this machine, '' for no other node.",
+            autocompletion=complete_nodes,
+        ),
     ] = None,
     folder: Annotated[
         str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the download folder.")
     ] = None,
-    checksum: Annotated[
-        str | None, typer.Option("--checksum", metavar="TYPE=HEX", help="Expected checksum; '' for none.")
+    out: Annotated[
+        str | None, typer.Option("--out", "-O", metavar="NAME", help="File name; '' for the name from the server.")
+    ] = None,
+    copies: Annotated[
+        str | None, typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'.")
+    ] = None,
+    every: EveryOption = None,
+    replaces: Annotated[
+        bool | None,
+        typer.Option(
+            "--replace/--no-replace",
+            help="Whether the syncs of --every replace changed files.",
+            rich_help_panel=FOLDERS,
+        ),
     ] = None,
     header: Annotated[
         list[str] | None,
         typer.Option(
-            "--header", metavar="'Name: value'", help="Sent with every request; replaces the current headers."
+            "--header",
+            metavar="'Name: value'",
+            help="Sent with every request; replaces the current headers.",
+            rich_help_panel=REQUEST,
         ),
+    ] = None,
+    checksum: Annotated[
+        str | None,
+        typer.Option("--checksum", metavar="TYPE=HEX", help="Expected checksum; '' for none.", rich_help_panel=REQUEST),
     ] = None,
     option: Annotated[
         list[str] | None,
-        typer.Option("--option", metavar="KEY=VALUE", help="An aria2 option; KEY= removes it."),
+        typer.Option(
+            "--option",
+            metavar="KEY=VALUE",
+            help="An aria2 option: max-download-limit=1M limits the speed. KEY= removes it.",
+            rich_help_panel=REQUEST,
+        ),
     ] = None,
     priority: Annotated[
         str | None,
         typer.Option(
-            "--priority", metavar="NAME", help=f"One of {', '.join(PRIORITIES)}.", autocompletion=lambda: PRIORITIES
+            "--priority",
+            metavar="NAME",
+            help=f"One of {', '.join(PRIORITIES)}.",
+            autocompletion=lambda: PRIORITIES,
+            rich_help_panel=TIMING,
         ),
-    ] = None,
-    max_attempts: Annotated[
-        int | None, typer.Option("--max-attempts", metavar="N", min=1, help="Attempts before the task fails.")
     ] = None,
     not_before: Annotated[
         str | None,
-        typer.Option("--not-before", metavar="TIME", help="Start after this time: 2026-12-24T18:00, 22:00, 2h or now."),
+        typer.Option(
+            "--not-before",
+            metavar="TIME",
+            help="Start after this time: 2026-12-24T18:00, 22:00, 2h or now.",
+            rich_help_panel=TIMING,
+        ),
+    ] = None,
+    max_attempts: Annotated[
+        int | None,
+        typer.Option(
+            "--max-attempts", metavar="N", min=1, help="Attempts before the download fails.", rich_help_panel=TIMING
+        ),
     ] = None,
     set_node: Annotated[
         str | None,
         typer.Option(
-            "--set-node", metavar="NODE", help="Run only on this node, or on 'any'.", autocompletion=complete_nodes
+            "--set-node",
+            metavar="NODE",
+            help="Run only on this node, or on 'any'.",
+            autocompletion=complete_nodes,
+            rich_help_panel=PLACEMENT,
         ),
     ] = None,
     set_tag: Annotated[
@@ -236,19 +286,8 @@ async def edit(
             metavar="KEY=VALUE",
             help="Run only on nodes with this tag; KEY= removes it.",
             autocompletion=complete_tags,
+            rich_help_panel=PLACEMENT,
         ),
-    ] = None,
-    deliver_to: Annotated[
-        str | None,
-        typer.Option(
-            "--deliver-to",
-            metavar="NODE",
-            help="Where the finished files should end up; 'here' for this machine, '' for no other node.",
-            autocompletion=complete_nodes,
-        ),
-    ] = None,
-    copies: Annotated[
-        str | None, typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'.")
     ] = None,
     prefer_tag: Annotated[
         list[str] | None,
@@ -257,11 +296,8 @@ async def edit(
             metavar="KEY=VALUE",
             help="Prefer nodes with this tag; KEY= removes it.",
             autocompletion=complete_tags,
+            rich_help_panel=PLACEMENT,
         ),
-    ] = None,
-    every: EveryOption = None,
-    replaces: Annotated[
-        bool | None, typer.Option("--replace/--no-replace", help="Whether the syncs of --every replace changed files.")
     ] = None,
     yes: YesOption = False,
 ) -> int:
@@ -312,9 +348,11 @@ async def edit(
     def applies(task: TaskResource) -> bool:
         if changes.keys() & {"sync_every", "sync_replaces"}:
             return bool(task.group and task.group.source)
-        if task.status in (TaskState.DELIVERING, TaskState.COMPLETED) and not task.group:
-            return changes.keys() <= {"deliver_to", "copies"}
-        return True
+        if task.group:  # A retry or a sync may run it again.
+            return True
+        if task.status in (TaskState.DELIVERING, TaskState.COMPLETED):
+            return changes.keys() <= {"deliver_to", "copies", *(["options"] if task.seeding else [])}
+        return task.status not in (TaskState.FAILED, TaskState.CANCELED)
 
     async def run(client: NodeClient, ref: str) -> TaskResource:
         if deliver_to == HERE:
@@ -476,7 +514,7 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
         question = _question(action, plural(len(found), "download"), size)
         if all(task.spared_keepers for task in found):
             spared = sorted({name for task in found for name in task.spared_keepers})
-            question = f"Delete the files on this node? While it has no leader, those on {', '.join(spared)} stay."
+            question = f"Delete the files on this node? While it works on its own, those on {', '.join(spared)} stay."
         confirm_or_exit(invocation.output, names, question, yes)
 
     async def run_one(client: NodeClient, ref: str) -> Any:
@@ -518,7 +556,7 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
         refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
         refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
     if not (result.done_count or result.refused_count):
-        output.note(f"No matching tasks ({description})." if description else f"No tasks to {action.name}.")
+        output.note(f"No matching downloads ({description})." if description else f"No downloads to {action.name}.")
     return _print_bulk_result(invocation, action, result, {task.id: task.name for task in refused.values()})
 
 

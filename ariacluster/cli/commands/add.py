@@ -27,6 +27,10 @@ from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
 from ariacluster.cli.task_options import (
     ARGUMENTS,
+    FOLDERS,
+    PLACEMENT,
+    REQUEST,
+    TIMING,
     EveryOption,
     ExcludeOption,
     ReplaceOption,
@@ -85,17 +89,13 @@ class Added(NamedTuple):
 
 def add_to(app: typer.Typer) -> None:
     examples = [
-        "ariacluster add --watch https://example.org/disk.iso",
-        "ariacluster add --input-file list.txt --dir isos --tag disk=big",
-        "ariacluster add --not-before 22:00 https://example.org/big.tar",
-        "ariacluster add debian.torrent 'magnet:?xt=urn:btih:…' --paused",
-        "grep iso links.txt | ariacluster add --input-file - --priority low",
-        "ariacluster add https://a.example/f.zip --mirror https://b.example/f.zip --checksum sha-256=…",
-        "ariacluster add https://ann:PASSWORD@data.example/f.nc --option trusted-hosts=login.example",
+        "ariacluster add --watch --deliver-to nas https://example.org/disk.iso",
+        "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw'",
         "ariacluster add hf://ORG/MODEL --include '*Q4_K_M*' --copies all",
         "ariacluster add hf://ORG/MODEL --every 1d --replace",
-        "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw' --dry-run",
-        "ariacluster add --as-folder papers https://a.example/one.pdf https://b.example/two.pdf",
+        "ariacluster add --input-file list.txt --dir isos --not-before 22:00",
+        "ariacluster add debian.torrent 'magnet:?xt=urn:btih:…' --paused",
+        "ariacluster add --as-folder papers https://a.example/1.pdf https://b.example/2.pdf",
     ]
     command(app, "add", examples=examples)(add)
 
@@ -106,8 +106,39 @@ async def add(
         list[str] | None,
         typer.Argument(
             metavar="URL",
-            help="http, https, ftp, sftp, magnet, hf or s3 link, or a .torrent, .metalink or .meta4 file.",
+            help="A link (http, https, ftp, sftp, s3, magnet), a model (hf://ORG/MODEL), or a "
+            ".torrent, .metalink or .meta4 file.",
         ),
+    ] = None,
+    deliver_to: Annotated[
+        str | None,
+        typer.Option(
+            "--deliver-to",
+            metavar="NODE",
+            help="Where to save the files: a node, 'here' for this machine, KEY=VALUE for all nodes "
+            "with this tag, or 'all'.",
+            autocompletion=complete_nodes,
+        ),
+    ] = None,
+    folder: Annotated[
+        str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the node's download folder.")
+    ] = None,
+    out: Annotated[
+        str | None, typer.Option("--out", "-O", metavar="NAME", help="Name of the file or folder (single URL only).")
+    ] = None,
+    watch: WatchOption = False,
+    recursive: Annotated[
+        bool, typer.Option("--recursive", "-r", help="Download a folder with all its subfolders.")
+    ] = False,
+    include: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--include", metavar="PATTERN", help="Only the folder's files whose path matches, such as '*.gguf'."
+        ),
+    ] = None,
+    copies: Annotated[
+        str | None,
+        typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'."),
     ] = None,
     input_file: Annotated[
         str | None,
@@ -118,103 +149,23 @@ async def add(
             help="A file with one URL per line, or in aria2's format; - for stdin.",
         ),
     ] = None,
-    mirror: Annotated[
-        list[str] | None,
-        typer.Option("--mirror", metavar="URL", help="Another link to the same file (single URL only)."),
-    ] = None,
-    out: Annotated[
-        str | None, typer.Option("--out", "-O", metavar="NAME", help="Name of the file or folder (single URL only).")
-    ] = None,
-    folder: Annotated[
-        str | None, typer.Option("--dir", metavar="SUBDIR", help="Folder inside the node's download folder.")
-    ] = None,
-    checksum: Annotated[
-        str | None, typer.Option("--checksum", metavar="TYPE=HEX", help="Expected checksum, e.g. sha-256=….")
-    ] = None,
-    header: Annotated[
-        list[str] | None, typer.Option("--header", metavar="'Name: value'", help="Sent with every request.")
-    ] = None,
-    option: Annotated[list[str] | None, typer.Option("--option", metavar="KEY=VALUE", help="An aria2 option.")] = None,
-    priority: Annotated[
-        str,
-        typer.Option(
-            "--priority", metavar="NAME", help=f"One of {', '.join(PRIORITIES)}.", autocompletion=lambda: PRIORITIES
-        ),
-    ] = DEFAULT_PRIORITY,
-    not_before: Annotated[
-        str | None,
-        typer.Option(
-            "--not-before", metavar="TIME", help="Start after this time: 2026-12-24T18:00, 22:00 or 2h (in two hours)."
-        ),
-    ] = None,
-    node: Annotated[
-        str | None, typer.Option("--node", metavar="NODE", help="Run only on this node.", autocompletion=complete_nodes)
-    ] = None,
-    tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--tag", metavar="KEY=VALUE", help="Run only on nodes with this tag.", autocompletion=complete_tags
-        ),
-    ] = None,
-    deliver_to: Annotated[
-        str | None,
-        typer.Option(
-            "--deliver-to",
-            metavar="NODE",
-            help="Where the finished files should end up: a node, 'here' for this machine, KEY=VALUE for all nodes "
-            "with this tag, or 'all'.",
-            autocompletion=complete_nodes,
-        ),
-    ] = None,
-    copies: Annotated[
-        str | None,
-        typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'."),
-    ] = None,
-    prefer_tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--prefer-tag", metavar="KEY=VALUE", help="Prefer nodes with this tag.", autocompletion=complete_tags
-        ),
-    ] = None,
-    max_attempts: Annotated[
-        int | None,
-        typer.Option(
-            "--max-attempts",
-            metavar="N",
-            min=1,
-            help="Attempts before the task fails. Default: the setting max_attempts.",
-        ),
-    ] = None,
-    paused: Annotated[bool, typer.Option("--paused", help="Add the task paused.")] = False,
-    choose_files: Annotated[
-        bool,
-        typer.Option(
-            "--choose-files",
-            help="Pause a torrent or magnet link as soon as its files are known. `show` then lists them.",
-        ),
-    ] = False,
-    force: Annotated[
-        bool, typer.Option("--force", help="Add it even if it is already in the list, or a folder that doesn't fit.")
-    ] = False,
-    watch: WatchOption = False,
-    recursive: Annotated[
-        bool, typer.Option("--recursive", "-r", help="Download a folder with all its subfolders, as a group.")
-    ] = False,
-    include: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--include", metavar="PATTERN", help="Only the folder's files whose path matches, such as '*.gguf'."
-        ),
-    ] = None,
     exclude: ExcludeOption = None,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show the files of a folder or group, and whether they fit.")
+        bool,
+        typer.Option(
+            "--dry-run", help="Only show the files of a folder, and whether they fit.", rich_help_panel=FOLDERS
+        ),
     ] = False,
-    replace: ReplaceOption = False,
     every: EveryOption = None,
+    replace: ReplaceOption = False,
     group: Annotated[
         str | None,
-        typer.Option("--as-folder", metavar="NAME", help="Add the links as one group, in a folder of this name."),
+        typer.Option(
+            "--as-folder",
+            metavar="NAME",
+            help="Add the links as one download, in a folder of this name.",
+            rich_help_panel=FOLDERS,
+        ),
     ] = None,
     hf_token: Annotated[
         str,
@@ -222,6 +173,7 @@ async def add(
             "--hf-token",
             metavar="TOKEN",
             help="Your token for Hugging Face. Default: $HF_TOKEN, or that of `hf auth login`.",
+            rich_help_panel=FOLDERS,
         ),
     ] = "",
     hf_endpoint: Annotated[
@@ -230,13 +182,121 @@ async def add(
             "--hf-endpoint",
             metavar="URL",
             help="A mirror of Hugging Face. Default: $HF_ENDPOINT, or the setting hf_endpoint.",
+            rich_help_panel=FOLDERS,
         ),
     ] = "",
+    header: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--header",
+            metavar="'Name: value'",
+            help="Sent with every request, such as a cookie or token.",
+            rich_help_panel=REQUEST,
+        ),
+    ] = None,
+    mirror: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--mirror", metavar="URL", help="Another link to the same file (single URL only).", rich_help_panel=REQUEST
+        ),
+    ] = None,
+    checksum: Annotated[
+        str | None,
+        typer.Option(
+            "--checksum", metavar="TYPE=HEX", help="Expected checksum, e.g. sha-256=….", rich_help_panel=REQUEST
+        ),
+    ] = None,
+    option: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--option",
+            metavar="KEY=VALUE",
+            help="An aria2 option: max-download-limit=1M limits the speed.",
+            rich_help_panel=REQUEST,
+        ),
+    ] = None,
+    choose_files: Annotated[
+        bool,
+        typer.Option(
+            "--choose-files",
+            help="Pause a torrent or magnet link as soon as its files are known. `show` then lists them.",
+            rich_help_panel=REQUEST,
+        ),
+    ] = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Add it even if it is already in the list, or a folder that doesn't fit.",
+            rich_help_panel=REQUEST,
+        ),
+    ] = False,
+    priority: Annotated[
+        str,
+        typer.Option(
+            "--priority",
+            metavar="NAME",
+            help=f"One of {', '.join(PRIORITIES)}.",
+            autocompletion=lambda: PRIORITIES,
+            rich_help_panel=TIMING,
+        ),
+    ] = DEFAULT_PRIORITY,
+    not_before: Annotated[
+        str | None,
+        typer.Option(
+            "--not-before",
+            metavar="TIME",
+            help="Start after this time: 2026-12-24T18:00, 22:00 or 2h (in two hours).",
+            rich_help_panel=TIMING,
+        ),
+    ] = None,
+    paused: Annotated[bool, typer.Option("--paused", help="Add it paused.", rich_help_panel=TIMING)] = False,
+    max_attempts: Annotated[
+        int | None,
+        typer.Option(
+            "--max-attempts",
+            metavar="N",
+            min=1,
+            help="Attempts before the download fails. Default: the setting max_attempts.",
+            rich_help_panel=TIMING,
+        ),
+    ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            "--node",
+            metavar="NODE",
+            help="Run only on this node.",
+            autocompletion=complete_nodes,
+            rich_help_panel=PLACEMENT,
+        ),
+    ] = None,
+    tag: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--tag",
+            metavar="KEY=VALUE",
+            help="Run only on nodes with this tag.",
+            autocompletion=complete_tags,
+            rich_help_panel=PLACEMENT,
+        ),
+    ] = None,
+    prefer_tag: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--prefer-tag",
+            metavar="KEY=VALUE",
+            help="Prefer nodes with this tag.",
+            autocompletion=complete_tags,
+            rich_help_panel=PLACEMENT,
+        ),
+    ] = None,
 ) -> int:
     """Download files, folders, models and torrents.
 
     The cluster chooses the nodes. Invalid links and duplicates are reported and skipped.
-    Add a folder or model again to get what is new in it, or to get it on another node.
+    Add a folder or model again to get what is new in it, or to get it on another node. If the server needs a password,
+    write https://USER:PASSWORD@HOST/…, or run `ariacluster login NAME --user USER` once the download has failed.
     """
     if out == "-":
         raise typer.BadParameter(
@@ -532,13 +592,13 @@ class _SubmitReport:
         """Print an error that ends the submission. The node may have accepted `batch` if only its response was lost."""
         self._output.problem(error, about={"url": batch[0].source})
         self._output.note(
-            f"At least {units.format_count(added)} of {units.format_count(self._total)} tasks were added. "
+            f"At least {units.format_count(added)} of {units.format_count(self._total)} downloads were added. "
             "Run the same command again to add the rest: duplicates are skipped."
         )
 
     def finish(self, added: int) -> None:
         if self._verbose and self._total > MAX_SHOWN:
-            text = f"{units.plural(added, 'task')} added"
+            text = f"{units.plural(added, 'download')} added"
             if self.refusals:
                 text += f", {units.format_count(self.refusals)} not added"
             if self._duplicates:

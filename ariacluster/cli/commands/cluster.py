@@ -26,12 +26,13 @@ def add_to(app: typer.Typer) -> None:
 
 
 async def invite(invocation: Invocation) -> None:
-    """Print the command that lets one more machine join. It works once, within an hour."""
+    """Print the command that lets one more node join. It works once, within an hour."""
     async with invocation.client() as client:
         invitation = await client.invite()
     if invocation.output.for_people:
         invocation.output.note("Run this on the new machine. It works once, within an hour:")
         invocation.output.sentence(Text(plain(invitation.command)))
+        invocation.output.note(f"If no node runs there yet, and it should start at boot: {invitation.install_command}")
     else:
         invocation.output.document(invitation)
 
@@ -39,8 +40,8 @@ async def invite(invocation: Invocation) -> None:
 async def recover(invocation: Invocation, yes: YesOption = False) -> None:
     """Start a new cluster from the data of this node. Only if the missing nodes are gone for good.
 
-    It keeps them as members, as you need it after restoring a backup. For a dead machine, `ariacluster node rm NAME` does this
-    and everything else.
+    They stay in its list of nodes, as you need it after restoring a backup.
+    For a dead machine, `ariacluster node rm NAME` does this and everything else.
     """
     async with invocation.client() as client:
         plan = await client.recovery()
@@ -55,7 +56,7 @@ async def home(
         bool, typer.Option("--forget", help="This network is not home: serve no strangers on it.")
     ] = False,
 ) -> None:
-    """Tell this laptop that the network it is on is home, so that everybody on it can use and join the cluster."""
+    """Tell this laptop that it is on its home network. Everybody on it can then use and join the cluster."""
     async with invocation.client() as client:
         cluster = await client.set_home(not forget)
     _report(invocation, cluster, "This network no longer counts as home." if forget else "This network is home now.")

@@ -28,9 +28,11 @@ def add_to(clusters: typer.Typer) -> None:
 
 
 async def lock(invocation: Invocation, yes: YesOption = False, password_file: PasswordFileOption = None) -> None:
-    """Require a password for the web app, tokens for programs and invitations for machines. Downloads continue.
+    """Protect the cluster with a password.
 
-    Run it on a machine of the cluster, as the user who runs the node, or with sudo for the system service. On a locked
+    The web app then asks for it, programs need a token, and new nodes an invitation. Downloads continue.
+
+    Run it on the machine of a node, as the user who runs the node, or with sudo for the system service. On a locked
     cluster it ends all logins, tokens, invitations and share links, for example after you have removed a stolen machine.
     """
     output = invocation.output
@@ -46,12 +48,12 @@ async def lock(invocation: Invocation, yes: YesOption = False, password_file: Pa
         "The cluster is locked.",
         until_then="keeps the old password and tokens" if plan.locked else "stays open",
     )
-    output.note("Programs need `ariacluster token create NAME`, and new machines `ariacluster cluster invite`.")
+    output.note("Programs need `ariacluster token create NAME`, and new nodes `ariacluster cluster invite`.")
     output.note("Without HTTPS (`ariacluster up --tls-cert`), others on the network can read passwords and tokens.")
 
 
 async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
-    """Let everybody who can reach a node use and join the cluster again."""
+    """Remove the password. Everybody who can reach a node can then use and join the cluster."""
     sentences = [
         "Everybody who can reach a node, also through a reverse proxy, will be able to read all files. "
         "Those on its network can also join, and get the stored cookies and passwords.",
@@ -63,9 +65,9 @@ async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
 
 
 async def password(invocation: Invocation, password_file: PasswordFileOption = None) -> None:
-    """Set a new password, also if you have forgotten the old one. All logins end; tokens and share links stay.
+    """Change the password of a locked cluster, also if you have forgotten it. All logins end; tokens and share links stay.
 
-    Run it on a machine of the cluster, as the user who runs the node, or with sudo for the system service. Elsewhere it
+    Run it on the machine of a node, as the user who runs the node, or with sudo for the system service. Elsewhere it
     needs an admin token and asks for the old password.
     """
     async with invocation.client(sends_password=True) as client:
@@ -86,7 +88,7 @@ def show_change(output: Output, change: AccessChangeResource, sentence: str, *, 
         return
     output.sentence(Text(plain(sentence)))
     for name in change.offline:
-        output.say(f"{name} is offline. It {until_then} until it meets another member.", style="yellow")
+        output.say(f"{name} is offline. It {until_then} until it meets another node.", style="yellow")
 
 
 def _plan_lines(plan: LockPlanResource) -> list[str]:
@@ -105,13 +107,13 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
         lines += [f"  {setting.name} = {setting.value}" for setting in reset]
     if plan.tokens:
         lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
-    lines.append("These machines keep full access. Remove a stranger's with `ariacluster node rm --force ID`:")
+    lines.append("These nodes keep full access. Remove a stranger's with `ariacluster node rm --force ID`:")
     lines += [
         f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
         for member in plan.members
     ]
     if kept := [setting for setting in plan.settings if not setting.reset]:
-        lines.append("These settings stay, because an owner of one of these machines has set them:")
+        lines.append("These settings stay, because an owner of one of these nodes has set them:")
         lines += [f"  {setting.name} = {setting.value}" for setting in kept]
     return lines
 

@@ -56,10 +56,7 @@ def complete_tasks(ctx: typer.Context, incomplete: str) -> Completions:
 
 
 def complete_nodes(ctx: typer.Context) -> Completions:
-    return _safe(
-        (node["name"], f"leader, {node['status']}" if node["role"] == "leader" else node["status"])
-        for node in CompletionSource(ctx).nodes()
-    )
+    return _safe((node["name"], node["status"]) for node in CompletionSource(ctx).nodes())
 
 
 def complete_tags(ctx: typer.Context) -> Completions:

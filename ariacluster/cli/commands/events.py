@@ -11,7 +11,7 @@ from ariacluster.cli.event_view import event_lines
 from ariacluster.cli.output import Output
 from ariacluster.cli.task_selection import find_task
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text
 from ariacluster.protocol.events import Hello, History
 from ariacluster.protocol.resources import HistoryEntry
@@ -80,21 +80,21 @@ async def events(
         typer.Option(
             "--kind",
             metavar="KIND",
-            help="Only these kinds, e.g. task_failed,node_lost.",
-            autocompletion=lambda: [kind.value for kind in Kind],
+            help="Only these kinds, e.g. download_failed,node_lost.",
+            autocompletion=lambda: [shown_kind(kind.value) for kind in Kind],
         ),
     ] = None,
 ) -> None:
     """Show the history of the cluster, and new events.
 
-    Events of tasks, nodes, leaders and settings, oldest first. All nodes keep the same history. With `-o ndjson` each event
+    Events of downloads, nodes and settings, oldest first. All nodes keep the same history. With `-o ndjson` each event
     has its number in `seq`; pass it to `--since` to continue.
     """
     output = invocation.output
     if follow and output.format == "json":
         raise typer.BadParameter("`-o json` can't be used here. Use `-o ndjson`.", param_hint="--follow")
     after, begin = _parse_since(since)
-    kinds = [part for text in kind or [] for part in text.split(",") if part]
+    kinds = [_parse_kind(part) for text in kind or [] for part in text.split(",") if part]
     async with invocation.client() as client:
         wanted = EventFilter(task and (await find_task(client, task)).id, node, kinds)
         if limit is None and since is None:
@@ -163,6 +163,14 @@ def _print_entries(output: Output, entries: list[HistoryEntry]) -> None:
         return
     for entry in entries:
         output.lines(event_lines(entry, output.width))
+
+
+def _parse_kind(typed: str) -> str:
+    """Return a kind of event in the API's spelling."""
+    if api_kind(typed) not in {kind.value for kind in Kind}:
+        valid = ", ".join(shown_kind(kind.value) for kind in Kind)
+        raise typer.BadParameter(f"Unknown kind {typed!r}. Valid kinds: {valid}.", param_hint="--kind")
+    return api_kind(typed)
 
 
 def _parse_since(text: str | None) -> tuple[int, datetime | None]:

@@ -106,7 +106,9 @@ async def _get_files(output: Output, client: NodeClient, task_id: str, path: str
         _check_available(page)
         listed_count += len(page.files)
         if page.next_after is None and listed_count < page.file_count and not found.group:
-            raise Conflict(f"The task has too many files to list. Save them as an archive: /tasks/{page.id}/archive")
+            raise Conflict(
+                f"The download has too many files to list. Get them as an archive: ariacluster share {page.id}"
+            )
         skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
         if path == "-":
             await _write_to_stdout(client, page, skipped)
@@ -131,7 +133,7 @@ async def _get_files(output: Output, client: NodeClient, task_id: str, path: str
     if skipped_count:
         names = ", ".join(skipped_names) + (", …" if skipped_count > MAX_NAMED else "")
         raise Conflict(
-            f"The group lacks {units.plural(skipped_count, 'file')}: {names}. "
+            f"The folder lacks {units.plural(skipped_count, 'file')}: {names}. "
             f"To see why: ariacluster show {found.id} --files all"
         )
 
@@ -255,7 +257,9 @@ def _choose_targets(page: TaskFilesResource, path: str) -> list[Path]:
 
 def _check_available(files: TaskFilesResource) -> None:
     if files.node is None or not files.file_count:
-        raise NotFound("file_error.node_removed" if files.complete and not files.node else "The task has no files yet.")
+        raise NotFound(
+            "file_error.node_removed" if files.complete and not files.node else "The download has no files yet."
+        )
     if not files.online:
         seen = f" It was last seen {units.format_age(files.last_seen, datetime.now(UTC))}." if files.last_seen else ""
         state = files.offline_reason or "offline"
@@ -334,7 +338,9 @@ def _rename_without_replacing(part: Path, target: Path) -> None:
 
 async def _write_to_stdout(client: NodeClient, page: TaskFilesResource, skipped: Container[int]) -> None:
     if page.file_count > 1:
-        raise Conflict(f"The task has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead.")
+        raise Conflict(
+            f"The download has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead."
+        )
     if not page.files or (index := page.files[0].index) in skipped:
         return
     info = await client.file_info(page.id, index)

@@ -28,7 +28,7 @@ Target = Annotated[
     str,
     typer.Argument(
         metavar="[HOST | INVITATION]",
-        help="A machine of the other cluster, or what `cluster invite` has printed there. Default: search the network.",
+        help="A node of the other cluster, or what `cluster invite` has printed there. Default: search the network.",
     ),
 ]
 

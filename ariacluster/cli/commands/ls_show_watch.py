@@ -63,9 +63,9 @@ async def ls(
         ),
     ] = "",
     limit: Annotated[
-        int, typer.Option("--limit", "-n", metavar="N", min=1, help="Show at most N tasks.")
+        int, typer.Option("--limit", "-n", metavar="N", min=1, help="Show at most N downloads.")
     ] = routes.DEFAULT_LIMIT,
-    everything: Annotated[bool, typer.Option("--all", "-a", help="Show all tasks, without a limit.")] = False,
+    everything: Annotated[bool, typer.Option("--all", "-a", help="Show all downloads, without a limit.")] = False,
     folders: Annotated[bool, typer.Option("--folders", help="List only folders and models.")] = False,
 ) -> None:
     """List the downloads.
@@ -96,13 +96,15 @@ async def ls(
     if not tasks:
         description = ", ".join(filter(None, ["folders" if folders else "", describe_filter(matching)]))
         output.note(
-            f"No matching tasks ({description})." if description else "No tasks yet. Add one: ariacluster add URL"
+            f"No matching downloads ({description})."
+            if description
+            else "No downloads yet. Add one: ariacluster add URL"
         )
         return
     whole_ids = not output.console.is_terminal
     output.lines(task_table(tasks, output.width, datetime.now(UTC), whole_ids=whole_ids))
     if total > len(tasks):
-        output.note(f"{len(tasks):,} of {total:,} tasks; use --all to show all.", style="dim")
+        output.note(f"{len(tasks):,} of {total:,} downloads; use --all to show all.", style="dim")
 
 
 async def _print_pages(output: Output, client: NodeClient, matching: TaskFilter, sort: str) -> None:

@@ -56,7 +56,7 @@ async def status(
         str | None, typer.Argument(metavar="NODE", help="Show all details of this node.", autocompletion=complete_nodes)
     ] = None,
 ) -> None:
-    """Show the status, load, disk space and address of the nodes."""
+    """Show the load, disk space and address of the nodes."""
     async with invocation.client() as client:
         if node is not None:
             _show(invocation, await client.node(node))
@@ -86,8 +86,8 @@ async def drain(
 ) -> int:
     """Empty a node before you switch it off.
 
-    It gets no new tasks, and its downloads continue on other nodes. Finished files stay on it.
-    You are warned if the cluster needs its vote, or if it has the only copy of a file.
+    It gets no new downloads, and its own continue on other nodes. Finished files stay on it.
+    You are warned if the cluster can't work without it, or if it has the only copy of a file.
     """
     if (seconds := units.parse_duration(finish_within)) is None:
         raise typer.BadParameter(
@@ -144,7 +144,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
                 _print_drain(invocation, node, with_warnings=not printed)
             printed = sentence
             if node.drain_until is None:
-                output.say(f"{node.name} accepts tasks again: draining was stopped.")
+                output.say(f"{node.name} accepts downloads again: draining was stopped.")
                 return ExitCode.FAILED
             if not node.tasks_left:
                 break
@@ -152,7 +152,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
             nodes = await client.nodes()
             found = next((other for other in nodes if other.id == node.id), None)
             if found is None:
-                output.say(f"{node.name} was removed from the cluster. Its tasks run on other nodes.")
+                output.say(f"{node.name} was removed from the cluster. Its downloads run on other nodes.")
                 return ExitCode.DONE
             node = found if found.tasks_left else await client.node(node.id, check_copies=True)
     except asyncio.CancelledError:
@@ -170,7 +170,7 @@ def _print_drain(invocation: Invocation, node: NodeResource, *, with_warnings: b
         return
     cell = node_state(node.shown_status)
     line = Text.assemble((f"{cell.text:<13}", cell.style), "  ", (plain(node.name), "bold"))
-    sentence = drain_sentence(node) or "accepts tasks again"
+    sentence = drain_sentence(node) or "accepts downloads again"
     invocation.output.sentence(line.append(f"  {plain(sentence)}"))
     if with_warnings or not node.tasks_left:
         invocation.output.lines(drain_warning_lines(node, invocation.output.width))

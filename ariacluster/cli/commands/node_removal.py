@@ -38,7 +38,7 @@ async def rm(
     force: Annotated[bool, typer.Option("--force", help="Remove it even if it is online.")] = False,
     yes: prompt.YesOption = False,
 ) -> None:
-    """Remove a node from the cluster, for example because its machine has died.
+    """Remove a node, for example because its machine has died.
 
     It shows which files are lost, and asks where files go from now on. If the cluster can't work without the node, it offers
     to recover the cluster. If you start the node again, it rejoins. If two nodes have the name, the offline one is removed.

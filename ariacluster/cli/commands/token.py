@@ -31,7 +31,7 @@ async def create(
         bool, typer.Option("--admin", help="Also allow changes to settings, nodes, tokens and the cluster.")
     ] = False,
 ) -> None:
-    """Print a new token that allows downloads: tasks, files, events, metrics and aria2's RPC."""
+    """Print a new token for a program. It allows downloads, files, events, metrics and aria2's RPC."""
     output = invocation.output
     async with invocation.client() as client:
         created = await client.create_token(name, "admin" if admin else "downloads")

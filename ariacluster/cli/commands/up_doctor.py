@@ -38,7 +38,8 @@ class CheckedCommand(CommandWithSections):
 
 
 def add_to(app: typer.Typer) -> None:
-    app.command(cls=CheckedCommand, epilog=example_text(["ariacluster up --tag place=attic"]))(up)
+    examples = ["ariacluster up", "ariacluster up --dir ~/Media --tag place=attic"]
+    app.command(cls=CheckedCommand, epilog=example_text(examples))(up)
     options = "[OPTIONS of the node]"
     epilog = example_text(["sudo ariacluster doctor --config /etc/ariacluster/node.toml"])
     app.command(cls=PassThroughCommand, add_help_option=False, options_metavar=options, epilog=epilog)(doctor)
@@ -48,7 +49,10 @@ def add_to(app: typer.Typer) -> None:
 def up(ctx: typer.Context, config: ConfigOption = None, **_options: Any) -> None:
     """Start a node on this machine.
 
-    It joins the cluster on this LAN, or creates one. Instead of an option such as --ui-port 9000, you can write
+    It joins the cluster on this LAN, or creates one, and runs until Ctrl-C. To start it at boot, use
+    `ariacluster service install` instead.
+
+    Most nodes need no options. Instead of an option such as --ui-port 9000, you can write
     `ui_port = 9000` in the settings file, or set ARIACLUSTER_UI_PORT.
     """
     _execute(ctx, [_require(ctx, NODE_PROGRAM)])

@@ -73,9 +73,9 @@ async def verify(invocation: Invocation, selection: Selection) -> int:
     """Check that finished files are intact.
 
     Every node that has them compares them with their checksums. By default, it checks all downloads.
-    A damaged copy is repaired from another one if `--copies` of the task asks for that. Copies on nodes that are offline are
+    A damaged copy is repaired from another one if its `--copies` asks for that. Copies on nodes that are offline are
     checked when these are back. Exits with 1 if a copy stays damaged or has files that you have edited, or if no
-    copy of a task could be checked. Ctrl-C stops watching only.
+    copy of a download could be checked. Ctrl-C stops watching only.
     """
     output = invocation.output
     async with invocation.client() as client:
@@ -88,7 +88,7 @@ async def verify(invocation: Invocation, selection: Selection) -> int:
         await follow(client, verification, view)
     if output.format == "json":
         output.document(view.reports)
-    output.note(_summary(view.reports) if before else "No tasks with files.")
+    output.note(_summary(view.reports) if before else "No downloads with files.")
     return ExitCode.DONE if all(report.ok for report in view.reports) else ExitCode.FAILED
 
 
@@ -219,14 +219,14 @@ class VerificationView:
         self._print(self._verification.report(task))
 
     def gone(self, task: TaskResource) -> None:
-        self._print(Report(task.id, task.name, False, [], "The task was removed."))
+        self._print(Report(task.id, task.name, False, [], "The download was removed."))
 
     def draw(self, watch: Watch, problem: str) -> None:
         if not self._output.live and time.monotonic() - self._printed_at < PIPE_INTERVAL_S:
             return
         self._printed_at = time.monotonic()
         done, total = self._verification.progress()
-        facts = [f"{format_count(len(self.reports))} of {plural(len(watch.tasks), 'task')} checked"]
+        facts = [f"{format_count(len(self.reports))} of {plural(len(watch.tasks), 'download')} checked"]
         facts.append(format_progress(done, total))
         facts.append(
             f"reconnecting… {problem}"
@@ -272,7 +272,7 @@ def report_lines(report: Report) -> list[Text]:
 def _summary(reports: Sequence[Report]) -> str:
     results = [copy.result for report in reports for copy in report.copies]
     counts = ", ".join(f"{format_count(results.count(result))} {result}" for result in MARKS if result in results)
-    return f"Copies of {plural(len(reports), 'task')}: {counts or 'none'}."
+    return f"Copies of {plural(len(reports), 'download')}: {counts or 'none'}."
 
 
 def _copies(task: TaskResource) -> list[LocationResource]:

@@ -36,7 +36,7 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
     links = tmp_path / "links.txt"
     links.write_text("\n".join(f"{NEVER}/{number}.iso" for number in range(1200)) + "\ngopher://x\n")
     ran = await run("add", "-i", str(links), "--paused", "--tag", "batch=7")
-    assert ran.code == 1 and f"{links}:1201: gopher://x" in ran.err and "1,200 tasks added, 1 not added." in ran.err
+    assert ran.code == 1 and f"{links}:1201: gopher://x" in ran.err and "1,200 downloads added, 1 not added." in ran.err
     assert [task["name"] for task in await listed()] == [f"{number}.iso" for number in range(1200)]
 
     again = await run("add", f"{NEVER}/7.iso")
@@ -54,8 +54,8 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
     assert "seven.iso" in (await run("show", first["id"])).out
 
     assert (await run("rm", "--tag", "batch=7")).code == 1, "no terminal for the confirmation"
-    assert (await run("cancel", "--status", "paused", "--search", "seven", "--yes")).out == "1 task canceled.\n"
-    assert (await run("rm", "--all", "--yes")).out == "1,201 tasks removed.\n"
+    assert (await run("cancel", "--status", "paused", "--search", "seven", "--yes")).out == "1 download canceled.\n"
+    assert (await run("rm", "--all", "--yes")).out == "1,201 downloads removed.\n"
     assert await listed() == []
 
     known = [json.loads(line) for line in (await run("events", "--since", "0", "-o", "ndjson")).out.splitlines()]

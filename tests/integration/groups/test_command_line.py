@@ -70,13 +70,16 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     assert "│  └─ [red]ü.txt" in preview and "2 files" in preview and "(1 left out)" in preview
     await site.run("show", "trip", code=1)
 
-    await site.run(*add, "--wait")
+    await site.run(*add, "--watch")
     assert content(site.node.downloads / "in/trip") == files
     rows = (await site.run("ls")).out
     assert "trip/ (2 files)" in rows and ".hidden" not in rows
     assert "trip/ (2 files)" in (await site.run("ls", "--folders")).out
     assert ".hidden" in (await site.run("show", "trip", "--files", "all")).out
     assert ".hidden" in (await site.run("show", "trip")).out
+    assert "Nothing new" in (await site.run("sync", "--search", "trip", "--yes")).out
+    await site.run("edit", "--search", "trip", "--every", "1d", "--yes")
+    assert "synced every 1d" in (await site.run("ls")).out
     await site.run("rm", "--data", "--yes", ".hidden", code=1)
     await site.run("get", "trip", "-O", str(tmp_path))
     assert content(tmp_path / "trip") == files
@@ -84,7 +87,7 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
 
 @pytest.mark.slow
 async def test_get_skips_a_namesake_that_has_lost_its_file(site: Site) -> None:
-    add = ["add", site.publish("single", {"twice": "1"}) + "twice", "--node", site.node.name, "--wait"]
+    add = ["add", site.publish("single", {"twice": "1"}) + "twice", "--node", site.node.name, "--watch"]
     await site.run(*add)
     (site.node.downloads / "twice").unlink()
     await site.run(*add)
@@ -96,7 +99,7 @@ async def test_get_takes_each_file_from_a_keeper_that_has_it(site: Site, tmp_pat
     files = {"a": "1", "b": "2"}
     link = site.publish("halves", files)
     for node in (site.node, site.other):
-        await site.run("add", "-r", link, "--deliver-to", node.name, "--wait")
+        await site.run("add", "-r", link, "--deliver-to", node.name, "--watch")
     (site.node.downloads / "halves/a").unlink()
     (site.other.downloads / "halves/b").unlink()
     await site.run("get", "halves", "-O", str(tmp_path))
@@ -105,9 +108,14 @@ async def test_get_takes_each_file_from_a_keeper_that_has_it(site: Site, tmp_pat
 
 async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> None:
     await site.run(
-        "add", "-r", site.publish("checked", {"good": "1", "bad": "2", "lost": "4"}), "--node", site.node.name, "--wait"
+        "add",
+        "-r",
+        site.publish("checked", {"good": "1", "bad": "2", "lost": "4"}),
+        "--node",
+        site.node.name,
+        "--watch",
     )
-    assert "1 task: 1 intact." in (await site.run("verify", "checked")).err
+    assert "1 download: 1 intact." in (await site.run("verify", "checked")).err
     (site.node.downloads / "checked/bad").write_text("3")
     (site.node.downloads / "checked/lost").unlink()
     report = (await site.run("verify", "checked", code=1)).out
@@ -117,13 +125,13 @@ async def test_verify_names_only_the_damaged_files_of_a_group(site: Site) -> Non
 async def test_sync_reports_changes_and_replaces_on_request(site: Site) -> None:
     link = site.publish("notes", {"edited": "1", "deleted": "2"})
     os.utime(site.root / "notes/edited", (1e9, 1e9))
-    await site.run("add", "-r", link, "--wait")
+    await site.run("add", "-r", link, "--watch")
     site.publish("notes", {"edited": "11", "added": "3"})
     (site.root / "notes/deleted").unlink()
 
     report = (await site.run("sync", "notes", "--dry-run")).out
     assert report.split()[:6] == ["new", "added", "changed", "edited", "gone", "deleted"] and "--replace" in report
-    result = json.loads((await site.run("sync", "notes", "--replace", "--wait", "-o", "json")).out)
+    result = json.loads((await site.run("sync", "notes", "--replace", "--watch", "-o", "json")).out)
     assert content(site.node.downloads / "notes") == {"edited": "11", "added": "3", "deleted": "2"}
     assert (result["task"]["status"], result["changes"]["new"]["paths"]) == ("completed", ["added"])
     assert "\n1 gone (1 B), 2 unchanged." in (await site.run("add", "-r", link)).out
@@ -134,12 +142,12 @@ async def test_link_to_a_folder_is_offered(site: Site) -> None:
     ran = await site.run("add", link, page, "--paused", "-o", "json", code=1)
     assert "again with `--recursive`" in ran.err and ran.err.count(link) == 1
     assert [task["urls"] for task in json.loads(ran.out)] == [[page]]
-    await site.run("add", link, "--out", "offered.html", "--wait")
+    await site.run("add", link, "--out", "offered.html", "--watch")
 
     keyboard, terminal = pty.openpty()
     try:
         os.write(keyboard, b"y\n")
-        process = await launch("add", link, "--wait", url=site.node.address, stdin=terminal)
+        process = await launch("add", link, "--watch", url=site.node.address, stdin=terminal)
         _, err = await asyncio.wait_for(process.communicate(), 60)
     finally:
         os.close(keyboard)
@@ -150,7 +158,7 @@ async def test_link_to_a_folder_is_offered(site: Site) -> None:
 @pytest.mark.slow
 async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Site) -> None:
     link = site.publish("spared", {"a": (slow := "1" * 1_000_000), "single": "3"})
-    await site.run("add", f"{link}single", "--node", site.other.name, "--wait")
+    await site.run("add", f"{link}single", "--node", site.other.name, "--watch")
     places = ["--node", site.other.name, "--deliver-to", site.node.name]
     await site.run("add", "--as-folder", "spared", f"{link}a", *places, "--option", "max-download-limit=1K")
 
@@ -162,7 +170,9 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
     try:
         selection = ["--node", site.other.name, "--search", "spared"]
         process = await launch("rm", "--data", *selection, url=site.node.address, stdin=terminal)
-        assert process.stderr and b"Remove 1 task " in await asyncio.wait_for(process.stderr.readuntil(b"[y/N]"), 60)
+        assert process.stderr and b"Remove 1 download " in await asyncio.wait_for(
+            process.stderr.readuntil(b"[y/N]"), 60
+        )
         await site.run("edit", "spared", "--option", "max-download-limit=")
         await site.run("watch", "spared")
         await site.run("copy", "spared", "--to", site.other.name)  # now the filter selects all of it
@@ -172,21 +182,21 @@ async def test_delete_spares_a_group_that_was_not_part_of_the_question(site: Sit
     finally:
         os.close(keyboard)
         os.close(terminal)
-    assert (process.returncode, out) == (1, b"1 task removed.\n")
+    assert (process.returncode, out) == (1, b"1 download removed.\n")
     assert content(site.node.downloads / "spared") == {"a": slow}
 
 
 @pytest.mark.slow
 async def test_named_list_fails_with_one_file_and_is_retried(site: Site, tmp_path: Path) -> None:
     link = site.publish("links", {"a": "1"})
-    ran = await site.run("add", "--as-folder", "papers", f"{link}a", "-i", "-", "--wait", stdin=f"{link}b", code=1)
+    ran = await site.run("add", "--as-folder", "papers", f"{link}a", "-i", "-", "--watch", stdin=f"{link}b", code=1)
     assert "retry" in ran.err
     [failed] = (await site.run("show", "papers", "--files", "failed")).out.splitlines()
     assert "papers/b" in failed and "404" in failed
     assert "papers/b" in (await site.run("get", "papers", "-O", str(tmp_path), code=1)).err
     assert content(tmp_path / "papers") == {"a": "1"}
     refused = await site.run("rm", "--data", "--status", "failed", "--search", "papers", code=1)
-    assert "0 tasks removed" in refused.out, "there is nothing to confirm"
+    assert "0 downloads removed" in refused.out, "there is nothing to confirm"
     site.publish("links", {"b": "2"})
     await site.run("retry", "papers")
     await site.run("watch", "papers")
@@ -205,8 +215,8 @@ async def test_group_completes_without_its_excluded_files(site: Site) -> None:
 
 async def test_link_added_for_another_node_says_that_it_gets_the_folder(site: Site) -> None:
     add = ["add", "-r", site.publish("both", {"a": "1"})]
-    await site.run(*add, "--wait")
-    for option in ("--dry-run", "--wait"):
+    await site.run(*add, "--watch")
+    for option in ("--dry-run", "--watch"):
         report = (await site.run(*add, "--deliver-to", site.other.name, option)).out
         assert f"also goes to {site.other.name}" in report and "Nothing new" not in report
     assert content(site.node.downloads / "both") == content(site.other.downloads / "both") == {"a": "1"}

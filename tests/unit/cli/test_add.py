@@ -50,7 +50,7 @@ async def test_many_tasks_keep_their_order(site: ServedSite, api: ServedApi, run
     assert [task.name for task in site.tasks()] == [*(str(number) for number in range(1500)), "last"]
     assert [request for request in api.requests if request.startswith("POST")] == ["POST /tasks/batch"] * 2
     assert f"error: {listed}:1501: gopher://x: This URL has the scheme" in ran.err
-    assert ran.err.endswith("1,501 tasks added, 1 not added.\n")
+    assert ran.err.endswith("1,501 downloads added, 1 not added.\n")
 
 
 @pytest.mark.parametrize(("count", "hints"), [(LONG_LIST - 1, 0), (LONG_LIST, 1)])
@@ -66,7 +66,7 @@ async def test_many_errors_are_counted(run: Run, tmp_path: Path) -> None:
     listed.write_text("gopher://x\n" * 25)
     ran = await run("add", "-i", str(listed))
     assert ran.code == 1 and ran.err.count("error: ") == 20
-    assert "0 tasks added, 25 not added (the first 20 are shown)." in ran.err
+    assert "0 downloads added, 25 not added (the first 20 are shown)." in ran.err
     assert (await run("add", "-i", str(listed), "-o", "json")).err.count("gopher://x") == 25, "a script hears of each"
 
 
@@ -142,7 +142,7 @@ async def test_interrupted_submit_shows_how_many_were_added(
     ran = await run("add", "-i", str(listed))
     assert (ran.code, len(site.tasks())) == (4, MAX_TASKS)
     assert "A majority is lost" in ran.err
-    assert f"{MAX_TASKS:,} of {MAX_TASKS + 5:,} tasks were added. Run the same command again" in ran.err
+    assert f"{MAX_TASKS:,} of {MAX_TASKS + 5:,} downloads were added. Run the same command again" in ran.err
 
 
 async def test_error_names_the_command_line_option(api: ServedApi, run: Run) -> None:

@@ -74,7 +74,7 @@ async def test_status_shows_cluster_nodes_and_tasks(site: ServedSite, run: Run) 
     for words in ("default  3 nodes", "★ alpha (leader)", "beta is offline", "open:", "▰▱ 1/2", "12.3 MB/s"):
         assert words in ran.out
     assert "gamma takes no downloads: The disk is full." in ran.out
-    for words in ("○ offline", "3 tasks   ↓ 1 downloading   ✓ 1 completed   ✗ 1 failed"):
+    for words in ("○ offline", "3 downloads   ↓ 1 downloading   ✓ 1 completed   ✗ 1 failed"):
         assert words in ran.out
 
 
@@ -140,19 +140,19 @@ async def test_drain_and_undrain_show_the_state_of_the_node(site: ServedSite, ru
     await site.commit(Assign(one, 1, pi, ""), Assign(two, 1, pi, ""))
     ran = await run("node", "drain", "pi", "--finish-within", "10m")
     assert (ran.code, ran.err) == (0, "")
-    assert "◐ draining" in ran.out and "pi  2 tasks left; running downloads may finish until" in ran.out
+    assert "◐ draining" in ran.out and "pi  2 downloads left; running downloads may finish until" in ran.out
     assert site.leader().replica.state.members[pi].drain_until == site.clock.now() + 600_000
     for arguments in (["status"], ["node", "status"], ["node", "status", "pi"]):
-        assert "2 tasks left" in (await run(*arguments)).out
+        assert "2 downloads left" in (await run(*arguments)).out
     await site.complete(one)
     await site.stop("pi")
-    assert "1 task left; it is offline" in (await run("node", "status")).out
+    assert "1 download left; it is offline" in (await run("node", "status")).out
     await site.complete(two)
     assert "empty, and offline" in (await run("node", "status")).out
     site.report_from("pi")
     listed = (await run("node", "status")).out
     assert "pi has the only copy of 2 downloads" in listed and "you can switch it off" not in listed
-    assert "accepts tasks again" in (await run("node", "drain", "--undo", "pi")).out
+    assert "accepts downloads again" in (await run("node", "drain", "--undo", "pi")).out
     assert "empty" not in (await run("status")).out
     drained = await run("node", "drain", "pi", "-o", "json")
     assert msgspec.json.decode(drained.out, type=NodeResource).status == "draining"
@@ -184,7 +184,7 @@ async def test_drain_wait_shows_remaining_tasks(site: ServedSite, api: ServedApi
     ran = await drain("table", 2, 1)
     assert (ran.code, ran.err) == (0, "")
     known = [line.split("  ")[-1].partition(";")[0] for line in ran.out.splitlines()]
-    assert known == ["3 tasks left", "1 task left", "empty: you can switch it off now"]
+    assert known == ["3 downloads left", "1 download left", "empty: you can switch it off now"]
     ran = await drain("ndjson", 1, 1)
     assert [msgspec.json.decode(line, type=NodeResource).tasks_left for line in ran.out.splitlines()] == [2, 1, 0]
     ran = await drain("json", 1)
@@ -211,7 +211,7 @@ async def test_drain_stops_waiting_when_the_node_is_removed(site: ServedSite, ap
     await api.polled()
     await site.commit(Unregister(beta.me.id))
     ran = await waiting
-    assert ran.code == 0 and "Its tasks run on other nodes" in ran.err
+    assert ran.code == 0 and "Its downloads run on other nodes" in ran.err
 
 
 async def test_node_set_changes_slots_and_limits(site: ServedSite, api: ServedApi, run: Run) -> None:
@@ -484,7 +484,7 @@ async def test_empty_task_list_shows_how_to_add_one(run: Run) -> None:
 async def test_ls_shows_at_most_limit_tasks(site: ServedSite, run: Run) -> None:
     await site.put(*["pending"] * 1205)
     ran = await run("ls")
-    assert len(ran.out.splitlines()) == 101 and "100 of 1,205 tasks" in ran.err
+    assert len(ran.out.splitlines()) == 101 and "100 of 1,205 downloads" in ran.err
     assert len((await run("ls", "-n", "3")).out.splitlines()) == 4
     assert len(json.loads((await run("ls", "--all", "-o", "json")).out)) == 1205
     assert len(json.loads((await run("ls", "--limit", "1100", "-o", "json")).out)) == 1100
@@ -700,7 +700,7 @@ async def test_unreachable_node_has_its_own_exit_code(run: Run) -> None:
         ran = await run(*arguments)
         assert ran.code == 3
         assert ran.err.startswith("error: ") and "ariacluster up" in ran.err
-    assert "At least 0 of 2 tasks were added. Run the same command again" in ran.err
+    assert "At least 0 of 2 downloads were added. Run the same command again" in ran.err
     ran = await run("status", "--url", "127.0.0.1:1", "-o", "json")
     assert (ran.code, ran.out) == (3, "")
     assert msgspec.json.decode(ran.err, type=Problem).code == "not_reached"

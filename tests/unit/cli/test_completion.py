@@ -133,7 +133,7 @@ async def test_bash(api: ServedApi, tmp_path: Path) -> None:
 async def test_fish(api: ServedApi, tmp_path: Path) -> None:
     script = 'complete -C "ariacluster node drain "; complete -C "ariacluster add scr"'
     known = await asyncio.to_thread(shell, "fish", script, api.url, tmp_path)
-    assert known == "alpha\tleader, online\npi\tonline\nscript\n"
+    assert known == "alpha\tonline\npi\tonline\nscript\n"
 
 
 async def test_zsh_runs_nothing_from_a_task_name(site: ServedSite, api: ServedApi, tmp_path: Path) -> None:
@@ -144,5 +144,5 @@ async def test_zsh_runs_nothing_from_a_task_name(site: ServedSite, api: ServedAp
         "tab node drain ''; tab add ''; tab show 00000004"
     )
     nodes, files, tasks = (await asyncio.to_thread(shell, "zsh", script, api.url, tmp_path)).splitlines()
-    assert (nodes, files) == ('*: :(("alpha":"leader, online" "pi":"online"))', "files")
+    assert (nodes, files) == ('*: :(("alpha":"online" "pi":"online"))', "files")
     assert tasks.endswith('___id_ _id_ _/b_.iso"))')

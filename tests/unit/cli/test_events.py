@@ -56,6 +56,8 @@ async def test_events_are_filtered(site: ServedSite, run: Run) -> None:
     assert seqs(await run("events", "--node", "pi", "-o", "ndjson")) == [3]
     await site.commit(Cancel(site.tasks()[0].id))
     assert seqs(await run("events", "--kind", "node_joined,task_canceled", "-o", "ndjson")) == [1, 3, 5]
+    assert seqs(await run("events", "--kind", "download_canceled", "-o", "ndjson")) == [5]
+    assert "download_failed" in (await run("events", "--kind", "failed")).err
     assert "x was added.  (cli@" in (await run("events")).out
     nothing = await run("events", "--kind", "cluster_merged")
     assert (nothing.code, nothing.out) == (0, "") and "No matching events" in nothing.err

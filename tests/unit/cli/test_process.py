@@ -173,7 +173,7 @@ async def test_ctrl_c_during_drain_wait_does_not_stop_draining(site: ServedSite,
     process.send_signal(signal.SIGINT)
     out, err = await asyncio.wait_for(process.communicate(), 20)
     assert process.returncode == 130
-    assert out.decode().count("1 task left") == 1
+    assert out.decode().count("1 download left") == 1
     assert err.decode() == "alpha continues to drain. To stop it: ariacluster node drain alpha --undo\n"
     assert api.node.cluster_status.node("alpha").status == "draining"
 

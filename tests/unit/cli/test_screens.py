@@ -77,12 +77,12 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
     assert len(lines) == 26
     text = "\n".join(lines)
     assert lines[1].startswith("★ alpha (leader)")
-    for line in ("★ ● alpha", "├─● beta", "├─○ gamma", "└╌● delta"):
+    for line in ("★ ● alpha", "├─● beta", "├─● delta", "└─○ gamma"):
         assert any(found.startswith(line) for found in lines), line
     for words in (
         "12.0 MB/s",
         "427/787 MB",
-        "3 tasks",
+        "3 downloads",
         "! delta takes no downloads: The disk is full.",
         "offline",
     ):

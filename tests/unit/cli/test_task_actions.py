@@ -86,7 +86,7 @@ async def test_deleting_files_asks_with_their_size(site: ServedSite, run: Run, m
 async def test_bulk_action_without_matches_does_not_ask(site: ServedSite, run: Run) -> None:
     await site.add("nas")
     ran = await run("cancel", "--node", "nas")
-    assert (ran.code, ran.out) == (0, "") and "No matching tasks (on nas)" in ran.err
+    assert (ran.code, ran.out) == (0, "") and "No matching downloads (on nas)" in ran.err
     assert (await run("pause", "--all", "-o", "json")).code == 0
 
 
@@ -148,7 +148,7 @@ async def test_ls_filters_and_sorts(site: ServedSite, run: Run) -> None:
     assert await names("--search", "zeb") == ["Zebra"]
     assert await names("--sort", "-size") == ["file-3.bin", "Zebra", "apple"]
     ran = await run("ls", "--node", "attic")
-    assert "No matching tasks (on attic)." in ran.err
+    assert "No matching downloads (on attic)." in ran.err
     ran = await run("ls", "--sort", "colour")
     assert ran.code == 2 and "updated" in ran.err
 

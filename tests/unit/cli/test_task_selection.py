@@ -4,11 +4,13 @@ import asyncio
 import io
 import json
 import sys
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.support.cli import Run
-from tests.support.fakes.served_site import ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
 
 
 async def test_short_commands_take_names(site: ServedSite, run: Run) -> None:
@@ -101,3 +103,64 @@ async def test_action_selects_the_same_tags_as_the_list(site: ServedSite, run: R
     assert tagged in (await run("ls", "--tag", "a=1,b=2", "-o", "json")).out
     await run("rm", "--yes", "--tag", "a=1,b=2")
     assert [task.id for task in site.tasks()] == [other]
+
+
+async def test_show_prints_a_list_unless_one_name_is_given(site: ServedSite, run: Run) -> None:
+    first, second, failed = await site.put("pending", "pending", "failed")
+
+    async def shown(*selection: str) -> Any:
+        return json.loads((await run("show", *selection, "-o", "json")).out)
+
+    assert (await shown("file-1.bin"))["id"] == first
+    assert [task["id"] for task in await shown("file-1.bin", "file-2.bin")] == [first, second]
+    assert [task["id"] for task in await shown("--status", "failed")] == [failed]
+    assert await shown("--status", "paused") == []
+    ran = await run("show", "nothing", "file-2.bin")
+    assert ran.code == 1 and "nothing" in ran.err and second in ran.out
+
+
+@pytest.mark.parametrize(
+    "command", ["edit --copies 2", "move --to beta", "copy --to beta", "share", "share --revoke", "get"]
+)
+async def test_filter_needs_confirmation(site: ServedSite, api: ServedApi, run: Run, command: str) -> None:
+    await site.add("beta")
+    await site.put("completed")
+    ran = await run(*command.split(), "--all")
+    assert ran.code == 1 and "--yes" in ran.err
+    assert all(request.startswith("GET") for request in api.requests)
+
+
+@pytest.mark.parametrize("command", ["sync", "login --user ann", "retry --keep", "cancel --seeding", "copy --to alpha"])
+async def test_filter_skips_downloads_to_which_the_command_does_not_apply(
+    site: ServedSite, run: Run, command: str
+) -> None:
+    await site.put("pending", "failed", "completed")
+    ran = await run(*command.split(), "--all")
+    assert (ran.code, ran.out, ran.err) == (0, "", "This applies to no download.\n")
+
+
+async def test_edit_with_a_filter_changes_only_what_it_can(site: ServedSite, run: Run) -> None:
+    await site.put("pending", "completed", "failed", tags={"a": "b"})
+    await site.put("pending")
+    assert (await run("edit", "--tag", "a=b", "--priority", "high", "--yes")).code == 0
+    assert [task.priority for task in site.tasks()] == ["high", "normal", "normal", "normal"]
+
+
+async def test_get_and_share_take_a_filter(site: ServedSite, run: Run, tmp_path: Path) -> None:
+    first, second, _ = await site.put("pending", "pending", "pending")
+    await site.publish(first, {"a.txt": b"1"})
+    await site.publish(second, {"b.txt": b"2"})
+    assert (await run("get", "--all", "--yes", "-O", str(tmp_path / "new"))).code == 0
+    assert {path.name: path.read_text() for path in (tmp_path / "new").iterdir()} == {"a.txt": "1", "b.txt": "2"}
+    links = json.loads((await run("share", "--all", "--yes", "-o", "json")).out)
+    assert len({link["url"] for link in links}) == 2
+
+
+async def test_login_with_a_filter_goes_to_one_server_only(site: ServedSite, run: Run) -> None:
+    for host in ("a.example", "b.example"):
+        [task] = await site.put("pending", urls=(f"http://{host}/file",))
+        await site.fail(task, "failure.login")
+    ran = await run("login", "--all", "--header", "Cookie: a=b", "--yes")
+    assert ran.code == 1 and "a.example, b.example" in ran.err
+    assert (await run("login", "--search", "a.example", "--header", "Cookie: a=b", "--yes")).code == 0
+    assert [task.status for task in site.tasks()] == ["pending", "failed"]
