@@ -30,9 +30,11 @@ async def invite(invocation: Invocation) -> None:
     async with invocation.client() as client:
         invitation = await client.invite()
     if invocation.output.for_people:
-        invocation.output.note("Run this on the new machine. It works once, within an hour:")
+        invocation.output.note("Run one of these on the new machine. The invitation works once, within an hour.")
+        invocation.output.note("To start a node there now and at boot:")
+        invocation.output.note(invitation.install_command)
+        invocation.output.note("If a node runs there already:")
         invocation.output.sentence(Text(plain(invitation.command)))
-        invocation.output.note(f"If no node runs there yet, and it should start at boot: {invitation.install_command}")
     else:
         invocation.output.document(invitation)
 

@@ -93,7 +93,7 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
     assert shown(scene, 100, 26)[-1].startswith("↻ reconnecting")
     scene.apply(Hello(node=NamedId("a", "a"), version="1", seq=1, resumed=True))
     scene.stale = True
-    assert "out of contact with the leader" in shown(scene, 100, 26)[-1]
+    assert "out of contact with the cluster" in shown(scene, 100, 26)[-1]
 
 
 @pytest.mark.slow
