@@ -15,8 +15,9 @@ from rich.table import Table
 
 from tests.support.browser import chromium
 from tests.support.demo import Show, show
+from tests.support.nodes import PROGRAM
 
-from . import paint, tabs
+from . import paint, start, tabs
 
 MB = 1e6
 
@@ -112,13 +113,22 @@ async def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench webapp", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="finish in under two minutes; results are approximate")
     parser.add_argument("--nodes", type=int, default=64)
+    parser.add_argument("--only", choices=("start", "tabs"), help="start: a real node's first page, and a large file")
+    parser.add_argument("--program", default=str(PROGRAM), help="for start: the ariacluster-node of another version")
+    parser.add_argument("--path", default="/downloads", help="for start: the address of the list in that version")
     parser.add_argument("-o", dest="format", choices=("table", "json"), default="table")
     wanted = parser.parse_args()
     note = Console(stderr=True)
+    found: list[Measured] = []
     with tempfile.TemporaryDirectory() as work:
-        async with show(Path(work), nodes=wanted.nodes, tasks=100_000) as shown:
-            found = await measure(shown, quick=wanted.quick, note=note)
-            found += await seen(shown, quick=wanted.quick, note=note)
+        if wanted.only != "tabs":
+            note.print("the start of a real node's web app …", style="dim")
+            results = await start.measure(Path(work), wanted.program, wanted.path, rounds=2 if wanted.quick else 5)
+            found += [Measured(*result) for result in results]
+        if wanted.only != "start":
+            async with show(Path(work), nodes=wanted.nodes, tasks=100_000) as shown:
+                found += await measure(shown, quick=wanted.quick, note=note)
+                found += await seen(shown, quick=wanted.quick, note=note)
     if wanted.format == "json":
         rows: list[dict[str, Any]] = [one._asdict() for one in found]
         sys.stdout.write(msgspec.json.encode(rows).decode() + "\n")
