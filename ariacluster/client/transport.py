@@ -86,7 +86,8 @@ FIRST_ATTEMPTS = 3
 ADDRESS_DELAY_S = 0.25
 """Seconds after which the next address of a host is tried as well (RFC 8305)."""
 
-READ_SIZE = 65_536
+READ_SIZE = 262_144
+"""As much as asyncio receives at once. The web app passes each block of a file through several layers, so few are better."""
 
 
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024

@@ -143,6 +143,10 @@ class WebApp:
         def style() -> Response:
             return Response(assets.style_sheet(), media_type="text/css", headers=assets.IMMUTABLE)
 
+        @app.get(assets.SCRIPT_URL)
+        def script() -> Response:
+            return Response(assets.script(), media_type="text/javascript", headers=assets.IMMUTABLE)
+
         @app.post("/ui/uploads")
         async def upload(request: Request) -> Response:
             is_chunked = "Transfer-Encoding" in request.headers
@@ -222,7 +226,6 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     store.on_exposed_secret = warn_of_exposed_secret
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()
-    app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
     app.add_middleware(LoginMiddleware, logins=logins)
     app.add_middleware(SecurityMiddleware, policy=policy)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
@@ -239,6 +242,7 @@ def serve(store: Store, policy: AccessPolicy, listener: socket.socket, on_ready:
     # ui.run only takes an address.
     Server.run = functools.partialmethod(_run_server, Server.run, listener)  # type: ignore[assignment,method-assign]
     gc.freeze()
+    gc.enable()  # `main` has disabled it for the imports
     ui.run(
         webapp.build_page,
         title="Aria Cluster",

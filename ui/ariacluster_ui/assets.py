@@ -1,8 +1,7 @@
 """Static assets: Vue components, shared modules, style sheets, fonts, texts, and the `<head>` of every page.
 
-All URLs contain a hash of the content. NiceGUI would use path and modification time, which are the same for two versions in a
-container image with fixed times, and lets browsers cache a file for a year. That is why the components are registered here with
-private parts of NiceGUI; `app.check_nicegui` makes sure that it is the version they were written for.
+All URLs contain a hash of the content, so browsers may cache them for a year. NiceGUI's page template is changed here;
+`app.check_nicegui` makes sure that it is the version this was written for.
 """
 
 import hashlib
@@ -10,16 +9,15 @@ import json
 import re
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 from jinja2 import DictLoader
-from nicegui import __version__, app, ui
+from nicegui import app, ui
 from nicegui.client import templates
-from nicegui.dependencies import EsmModule, JsComponent, esm_modules, js_components
 
 from ariacluster.messages import FOLDER
-from ariacluster_ui import i18n
+from ariacluster_ui import bundle, i18n
 
 STATIC = Path(__file__).parent / "static"
 SCRIPTS = STATIC / "js"
@@ -30,14 +28,8 @@ STYLE_SHEETS = (
 )  # fmt: skip
 """Later ones override earlier ones. `base` has the frame and everything that pages share."""
 
-PRELOADED = ("index.js", *sorted(set(re.findall(r'"ariacluster/([^"]+)";', (SCRIPTS / "index.js").read_text()))))
-"""Modules that every page needs. The browser fetches them while it still parses the page."""
-
 MAX_AGE_S = 365 * 24 * 3600
 IMMUTABLE = {"Cache-Control": f"public, max-age={MAX_AGE_S}, immutable"}
-
-MODULE_NAME = "ariacluster"
-"""Components import the shared modules with `import {...} from "ariacluster"`."""
 
 
 def _hash_folders(*folders: Path) -> str:
@@ -51,7 +43,7 @@ def _hash_folders(*folders: Path) -> str:
 VERSION = _hash_folders(STATIC, FOLDER)
 STATIC_URL = f"/static/{VERSION}"
 STYLE_URL = f"{STATIC_URL}/all.css"
-MODULES_URL = f"/_nicegui/{__version__}/esm/{VERSION}"
+SCRIPT_URL = f"{STATIC_URL}/all.js"
 TEXTS_URL = f"/ui/texts/{VERSION}"
 
 FIRST_PAINT = (SCRIPTS / "browser" / "first_paint.js").read_text()
@@ -63,6 +55,23 @@ window.addEventListener("error", ({ target }) => {
 """
 """Try once more if a script is lost, as when a phone changes networks. The page would stay blank otherwise."""
 
+UNUSED_IN_TEMPLATE = (
+    r"@import url[^@;]*;",
+    r'<script defer src="[^"]*/(quasar\.|lang/)[^"]*"></script>',
+    r'import DOMPurify from "dompurify";',
+)
+"""Quasar with its style sheets, and the sanitizer for `ui.html`. They would be more than half of what a browser loads."""
+
+ADD_COMPONENTS = """
+for (const [tag, component] of Object.entries(window.AC_COMPONENTS)) app.component(tag, component);
+for (const [tag, plain] of Object.entries({ "q-layout": "div", "q-page-container": "div", "q-page": "main" }))
+  app.component(tag, { props: ["view"], render() { return Vue.h(plain, this.$slots.default()); } });
+"""
+"""Runs instead of Quasar's setup. NiceGUI puts three components of Quasar around every page; plain elements replace them."""
+
+_components: dict[str, str] = {}
+"""The module of each Vue component, by tag."""
+
 
 class VueComponent(ui.element):
     """A NiceGUI element drawn by one of our Vue components: `class Topology(VueComponent, script="dashboard/topology")`.
@@ -70,35 +79,25 @@ class VueComponent(ui.element):
     Components read the state of the cluster from `static/js/state.js`; props are only for what differs from place to place.
     """
 
+    _tag: ClassVar[str]
+
     def __init_subclass__(cls, *, script: str, **options: Any) -> None:
         super().__init_subclass__(**options)
-        cls.component = _register_component(script)
+        cls._tag = f"ac-{re.sub('[/_]', '-', script)}"
+        _components[cls._tag] = f"{bundle.PACKAGE}/{script}.js"
 
     def __init__(self, **props: Any) -> None:
-        super().__init__()
+        super().__init__(self._tag)
         self.props.update(props)
 
 
-def _register_component(script: str) -> JsComponent:
-    key = f"{VERSION}/{script}.js"
-    if key not in js_components:
-        js_components[key] = JsComponent(key=key, name=f"ac_{script.replace('/', '_')}", path=SCRIPTS / f"{script}.js")
-    return js_components[key]
-
-
 def register() -> None:
-    """Serve the static files and the shared modules. Call it before the first page is built."""
-    if VERSION not in esm_modules:
-        esm_modules[VERSION] = EsmModule(name=MODULE_NAME, path=SCRIPTS)
-        _remove_quasar_styles()
+    """Serve the static files, and take Quasar out of the page. Call it before the first page is built."""
     app.add_static_files(STATIC_URL, STATIC, max_cache_age=MAX_AGE_S)
-
-
-def _remove_quasar_styles() -> None:
-    """No component uses them, and on a slow connection the page would stay blank for two more seconds."""
+    app.config.vue_config_script = ADD_COMPONENTS
     assert templates.env.loader is not None
     page, _, _ = templates.env.loader.get_source(templates.env, "index.html")
-    templates.env.loader = DictLoader({"index.html": re.sub(r"@import url[^@;]*;", "", page)})
+    templates.env.loader = DictLoader({"index.html": re.sub("|".join(UNUSED_IN_TEMPLATE), "", page)})
 
 
 def path_prefix(headers: Any, root_path: str) -> str:
@@ -119,9 +118,7 @@ def head_html(prefix: str) -> str:
         '<meta name="theme-color" media="(prefers-color-scheme: dark)" content="#0c0f16">'
         f"<script>document.documentElement.lang = {json.dumps(language)};{FIRST_PAINT}{RELOAD_ON_ERROR}{snapshot}</script>"
         f'<script defer src="{prefix}{TEXTS_URL}/{language}.js"></script>'
-        + "".join(
-            f'<link rel="modulepreload" fetchpriority="low" href="{prefix}{MODULES_URL}/{name}">' for name in PRELOADED
-        )
+        f'<script type="module" src="{prefix}{SCRIPT_URL}"></script>'
     )
 
 
@@ -129,6 +126,12 @@ def head_html(prefix: str) -> str:
 def style_sheet() -> str:
     """Return all style sheets as one: the browser shows nothing until it has them, and each request takes a round trip."""
     return "".join((STATIC / "css" / f"{sheet}.css").read_text() for sheet in STYLE_SHEETS)
+
+
+@cache
+def script() -> str:
+    """Return all modules as one."""
+    return bundle.join(bundle.read_modules(SCRIPTS), _components)
 
 
 @cache

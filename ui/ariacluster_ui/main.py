@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import errno
+import gc
 import os
 import signal
 import socket
@@ -21,6 +22,9 @@ NICENESS = 3
 
 BACKLOG = 2048
 """Room for all requests that have waited in the node. A Unix socket refuses further ones at once."""
+
+UNUSED_PACKAGES = ("requests", "websocket", "rich", "pydantic.v1")
+"""Socket.IO, structlog and FastAPI import these if they can, for features that the web app doesn't use."""
 
 SHUTDOWN_TIMEOUT_S = 4.0
 """After that, the process is ended by force."""
@@ -97,11 +101,24 @@ def _end_with_parent(socket_path: Path) -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
+def _shorten_imports() -> None:
+    """Leave out work that the web app doesn't need. The first visitor waits for the imports."""
+    gc.disable()  # imports make many objects, but hardly any garbage
+    for name in UNUSED_PACKAGES:
+        sys.modules[name] = None  # type: ignore[assignment]
+    # aiohttp loads all CA certificates twice, but the web app talks only to its node, without TLS.
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    from pydantic import BaseModel
+
+    BaseModel.model_config["defer_build"] = True  # FastAPI defines many models for OpenAPI, which is never asked for
+
+
 def main() -> None:
     try:
         options = read_options()
         os.nice(NICENESS)
         threading.Thread(target=_end_with_parent, args=[options.socket_path], daemon=True).start()
+        _shorten_imports()
         run(options)
     except StartFailed as error:
         sys.stderr.write(wrapped_for(sys.stderr, f"error: {error.detail}\n"))

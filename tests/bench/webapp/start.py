@@ -46,7 +46,9 @@ async def measure(work: Path, program: str, path: str, rounds: int) -> list[tupl
                     tasks = [{"url": f"http://192.0.2.1/{name}.iso", "paused": True} for name in range(DOWNLOADS)]
                     await node.post("/tasks/batch", {"tasks": tasks})
                 await asyncio.sleep(2)  # until the node has finished its own start
-                results["memory of the idle node", "MB"].append(psutil.Process(node.process.pid).memory_info().rss / 1e6)
+                results["memory of the idle node", "MB"].append(
+                    psutil.Process(node.process.pid).memory_info().rss / 1e6
+                )
                 for case in ("not running", "running"):
                     await _visit(browser, node, path, case, results)
                 [web_app] = await _web_apps(node)
@@ -67,16 +69,25 @@ async def _cpu_seconds(node: Node) -> dict[str, float]:
     return {name: sum(sum(process.cpu_times()[:2]) for process in found) for name, found in processes.items()}
 
 
+async def _browser_cpu_seconds(browser: Browser) -> dict[int, float]:
+    session = await browser.new_browser_cdp_session()
+    processes = (await session.send("SystemInfo.getProcessInfo"))["processInfo"]
+    return {process["id"]: process["cpuTime"] for process in processes}
+
+
 async def _visit(browser: Browser, node: Node, path: str, case: str, results: Results) -> None:
     context = await browser.new_context(viewport=DESK)
     try:
         await context.add_init_script(WATCH_ROWS)
         page = await context.new_page()
+        browser_before = await _browser_cpu_seconds(browser)
         before, began = await _cpu_seconds(node), time.time()
         await page.goto(f"http://127.0.0.1:{node.ui_port}{path}", wait_until="commit")
         await page.wait_for_selector("[data-task]", state="attached", timeout=60_000)
         for name, seconds in (await _cpu_seconds(node)).items():
             results[f"{case}: CPU of the {name}", "ms"].append(1000 * (seconds - before[name]))
+        spent = (now - browser_before.get(pid, 0) for pid, now in (await _browser_cpu_seconds(browser)).items())
+        results[f"{case}: CPU of the browser", "ms"].append(1000 * sum(spent))
         for what, variable in (("first rows", "firstRows"), ("live rows", "liveRows")):
             results[f"{case}: {what}", "ms"].append(await page.evaluate(variable) - 1000 * began)
         sizes = await page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.transferSize)")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster_ui import assets
+from ariacluster_ui import assets, bundle
 from ariacluster_ui.presenters.activity import EVENT_ICONS
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import STATUS_ICONS
@@ -41,11 +41,11 @@ def test_nothing_is_loaded_from_the_internet(path: Path) -> None:
 
 @pytest.mark.parametrize("sheet", SHEETS, ids=name_of)
 def test_css_classes_have_our_prefix(sheet: Path) -> None:
-    """Quasar and NiceGUI put classes of their own on the page."""
+    """NiceGUI puts classes of its own on the page."""
     text = re.sub(r"/\*.*?\*/|url\([^)]*\)", "", sheet.read_text(), flags=re.DOTALL)
     selectors = " ".join(re.findall(r"([^{}]+)\{", text))
     classes = set(re.findall(r"\.([a-zA-Z][\w-]*)", selectors))
-    assert {name for name in classes if not name.startswith(("ac-", "nicegui-", "q-"))} == set()
+    assert {name for name in classes if not name.startswith(("ac-", "nicegui-"))} == set()
 
 
 def test_css_classes_are_used() -> None:
@@ -63,7 +63,15 @@ TRANSITIONS = ("bulk", "connection", "toast")
 
 def test_linked_files_exist() -> None:
     assert {sheet.stem for sheet in SHEETS} == set(assets.STYLE_SHEETS)
-    assert "state.js" in assets.PRELOADED
+
+
+def test_modules_use_only_forms_that_the_bundle_knows_and_names_that_exist() -> None:
+    modules = bundle.read_modules(assets.SCRIPTS)
+    for name, module in modules.items():
+        assert not re.findall(r"^(?:import|export) .*", module.code, re.MULTILINE), name
+        for source, names in module.imports.items():
+            assert source == "vue" or names <= modules[source].exports, name
+    assert "window.AC_COMPONENTS" in bundle.join(modules, {}), "it raises for a circle of imports"
 
 
 def test_urls_contain_a_hash_of_the_content() -> None:

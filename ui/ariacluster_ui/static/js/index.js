@@ -27,6 +27,5 @@ export { setTheme } from "ariacluster/browser/theme.js";
 
 window.ariacluster = { format, push, receive, showToast, state };
 setTheme();
-setTimeout(setTheme, 0); // again, once Quasar is there
 loadSnapshot();
 watchSocket();

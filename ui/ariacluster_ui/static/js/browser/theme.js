@@ -16,7 +16,6 @@ export function setTheme(choice) {
   }
   state.dark = state.theme === "dark" || (state.theme === "auto" && prefersDark.matches);
   document.documentElement.dataset.theme = state.dark ? "dark" : "light";
-  window.Quasar?.Dark?.set(state.dark);
 }
 
 prefersDark.addEventListener("change", () => setTheme());

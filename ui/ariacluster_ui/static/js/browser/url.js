@@ -2,7 +2,7 @@
 import { reactive } from "vue";
 
 // The URL of this file shows from the start which prefix the proxy uses.
-export const prefix = new URL(import.meta.url).pathname.split("/_nicegui/")[0];
+export const prefix = new URL(import.meta.url).pathname.replace(/\/static\/\w+\/all\.js$/, "");
 export const url = (path) => prefix + path;
 
 // The URL of a download's file, numbered from 1, or of a zip archive of all its files.

@@ -4,7 +4,6 @@ import {
   clusterTone,
   dismissToast,
   format,
-  language,
   logOut,
   navigate,
   onMessage,
@@ -47,7 +46,6 @@ export default {
   mounted() {
     document.querySelector(".ac-loading")?.remove();
     setTheme();
-    document.documentElement.lang = language; // Quasar has set its own
     document.dir = t("language.direction");
     onMessage("slow_mode", (choice) => showToast({ text: slowModeText(choice) }));
     if (queryParams().has("owner")) {

@@ -1,0 +1,72 @@
+"""Join our JavaScript modules into one, when the web app first needs it.
+
+A browser finds the imports of a module only after it has loaded that module, and each request costs a round trip and a check
+of the login. Each module becomes a function here that returns its exports. Only these forms are understood, each at the start
+of a line, and there must be no circle of imports:
+
+    import { a, b } from "…";    import * as a from "…";    export { a, b } from "…";    export { a, b };
+    export const a = …           export function a(…        export default …
+"""
+
+import json
+import re
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import NamedTuple
+
+PACKAGE = "ariacluster"
+"""Our modules import each other as "ariacluster/state.js", and `index.js` as "ariacluster"."""
+
+_IMPORT = re.compile(r'^(import|export) (?:\{([^}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
+_EXPORT_LIST = re.compile(r"^export \{([^}]*)\};", re.MULTILINE)
+_EXPORT = re.compile(r"^export (?=(?:const|class|function|async function) (\w+))", re.MULTILINE)
+_EXPORT_DEFAULT = re.compile(r"^export default ", re.MULTILINE)
+
+
+class Module(NamedTuple):
+    code: str
+    """The body of a function that returns the exports."""
+    imports: dict[str, set[str]]
+    """The imported names, by module."""
+    exports: set[str]
+
+
+def read_modules(folder: Path) -> dict[str, Module]:
+    """Return the modules by the names under which they are imported."""
+    paths = {f"{PACKAGE}/{path.relative_to(folder).as_posix()}": path for path in sorted(folder.rglob("*.js"))}
+    paths[PACKAGE] = paths.pop(f"{PACKAGE}/index.js")
+    return {name: _convert(path.read_text()) for name, path in paths.items()}
+
+
+def join(modules: dict[str, Module], components: dict[str, str]) -> str:
+    """Return one module that puts Vue components into `window.AC_COMPONENTS`. `components`: their modules, by tag."""
+    parts = ['import * as vue from "vue";', "const modules = { vue };"]
+    order = TopologicalSorter({name: module.imports for name, module in modules.items()})
+    for name in order.static_order():
+        if name != "vue" and modules[name].exports:  # `first_paint.js` is a plain script
+            parts.append(f"modules[{json.dumps(name)}] = (() => {{\n{modules[name].code}\n}})();")
+    entries = (f"{json.dumps(tag)}: modules[{json.dumps(name)}].default" for tag, name in components.items())
+    return "\n".join([*parts, f"window.AC_COMPONENTS = {{ {', '.join(entries)} }};"])
+
+
+def _convert(source: str) -> Module:
+    imports: dict[str, set[str]] = {}
+    exports: dict[str, str] = {}
+
+    def replace_import(found: re.Match[str]) -> str:
+        keyword, listed, namespace, name = found.groups()
+        names, module = re.findall(r"\w+", listed or ""), f"modules[{json.dumps(name)}]"
+        imports.setdefault(name, set()).update(names)
+        if keyword == "export":
+            exports.update({export: f"{module}.{export}" for export in names})
+            return ""
+        return f"const {namespace or '{' + listed + '}'} = {module};"
+
+    code = _IMPORT.sub(replace_import, source)
+    for listed in [*_EXPORT_LIST.findall(code), *_EXPORT.findall(code)]:
+        exports.update({name: name for name in re.findall(r"\w+", listed)})
+    code, defaults = _EXPORT_DEFAULT.subn("const defaultExport = ", _EXPORT.sub("", _EXPORT_LIST.sub("", code)))
+    if defaults:
+        exports["default"] = "defaultExport"
+    values = ", ".join(f"{name}: {value}" for name, value in exports.items())
+    return Module(f"{code}return {{ {values} }};", imports, set(exports))
