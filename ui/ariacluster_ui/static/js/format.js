@@ -19,12 +19,19 @@ const percentFormat = [0, 1].map(
   (digits) =>
     new Intl.NumberFormat(locale, { style: "percent", minimumFractionDigits: digits, maximumFractionDigits: digits }),
 );
-const timeFormat = new Intl.DateTimeFormat(locale, { timeStyle: "medium" });
-const shortTimeFormat = new Intl.DateTimeFormat(locale, { timeStyle: "short" });
-const dayFormat = new Intl.DateTimeFormat(locale, { weekday: "long", day: "numeric", month: "long" });
-const weekTimeFormat = new Intl.DateTimeFormat(locale, { weekday: "long", hour: "2-digit", minute: "2-digit" });
-const dateFormat = new Intl.DateTimeFormat(locale, { dateStyle: "medium", timeZone: "UTC" });
-const dateTimeFormat = new Intl.DateTimeFormat(locale, {
+
+// The first date format takes a browser tens of milliseconds, and many pages show no date at first.
+function lazyDateFormat(options) {
+  let made;
+  return { format: (at) => (made ??= new Intl.DateTimeFormat(locale, options)).format(at) };
+}
+
+const timeFormat = lazyDateFormat({ timeStyle: "medium" });
+const shortTimeFormat = lazyDateFormat({ timeStyle: "short" });
+const dayFormat = lazyDateFormat({ weekday: "long", day: "numeric", month: "long" });
+const weekTimeFormat = lazyDateFormat({ weekday: "long", hour: "2-digit", minute: "2-digit" });
+const dateFormat = lazyDateFormat({ dateStyle: "medium", timeZone: "UTC" });
+const dateTimeFormat = lazyDateFormat({
   day: "numeric",
   month: "short",
   year: "numeric",
