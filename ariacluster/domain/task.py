@@ -87,6 +87,9 @@ UNFINISHED_STATES = tuple(state.value for state in TaskState if state not in FIN
 ATTENTION = "attention"
 """In a filter, this status selects the tasks that have any `Trouble`."""
 
+INTACT = "intact"
+"""In a filter, this status selects the completed tasks, except those that have lost their files."""
+
 
 class Trouble(StrEnum):
     """Why a task needs the user's attention."""

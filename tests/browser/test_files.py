@@ -1,4 +1,4 @@
-"""The Files page with real nodes: filter, download, copy and delete; a delivery, a damaged copy, Verify and Move."""
+"""Finished files on real nodes: download, save to a node and delete; a delivery, a damaged copy, an offline node."""
 
 import re
 from pathlib import Path
@@ -29,46 +29,46 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         first, second = cluster.nodes
         tasks = [{"url": web.url(f"/bytes/{size}/{name}"), "node": first.name} for name, size in FILES.items()]
         await cluster.finished([(await first.post("/tasks", task))[1]["id"] for task in tasks])
-        page = await watched.open("/files?sort=name")
+        page = await watched.open("/downloads?show=completed&sort=name")
         names, dialog = page.locator(".ac-td-text > a"), page.get_by_role("dialog")
         await expect(names).to_have_text(sorted(FILES))
         assert await watched.violations() == []
 
-        await page.get_by_role("button", name="Videos").click()
-        await expect(names).to_have_text(["clip.mp4", "film.mkv"])
-        await page.locator(".ac-th input").check()
+        await page.get_by_label("Select clip.mp4").check()
+        await page.get_by_label("Select film.mkv").check()
         saved: list[str] = []
         page.on("download", lambda download: saved.append(download.suggested_filename))
         await page.get_by_role("toolbar").get_by_role("button", name="Download").click()
         await until(lambda: sorted(saved) == ["clip.mp4", "film.mkv"], "the selection is saved")
-        await page.get_by_role("button", name="Copy to a node").click()
-        await dialog.get_by_role("radio", name=second.name).check()
-        await dialog.get_by_role("button", name="Copy to a node").click()
-        await expect(page.locator(".ac-td-node .ac-tone-ok", has_text=second.name)).to_have_count(2, timeout=30_000)
+        await page.get_by_role("button", name="Save to").click()
+        await dialog.get_by_label("Save to").select_option(second.name)
+        await dialog.get_by_role("button", name="Save").click()
+        await expect(page.locator(".ac-copy-pill.ac-tone-ok", has_text=second.name)).to_have_count(2, timeout=30_000)
 
-        await page.get_by_role("button", name="All", exact=True).click()
-        await page.get_by_label("Minimum size").select_option("1 MB")
-        await expect(names).to_have_text(["disk.iso", "film.mkv"])
+        await page.get_by_role("button", name="Clear selection").click()
+        await page.get_by_role("button", name="Actions for film.mkv").click()
+        await expect(page.get_by_role("menuitem")).to_have_count(7)
+        await page.keyboard.press("Escape")
         await page.get_by_role("combobox", name="Node").select_option(second.name)
-        await expect(names).to_have_text(["film.mkv"])
+        await expect(names).to_have_text(["clip.mp4", "film.mkv"])
         async with page.expect_download() as saving:
             await page.get_by_role("link", name="Download: film.mkv").click()
         assert (await (await saving.value).path()).read_bytes() == web.body("/bytes/2000000/film.mkv")
 
-        await page.locator(".ac-th input").check()
+        await page.get_by_label("Select film.mkv").check()
         await page.get_by_role("button", name="Delete files").click()
         await expect(dialog).to_contain_text("This frees up to 4")
         await dialog.get_by_role("button", name="Delete files").click()
         await until(lambda: not list(tmp_path.glob("nodes/*/downloads/film.mkv")), "both copies are deleted")
         watched.clean()
 
-        await page.get_by_role("button", name="Clear filter").click()
-        await page.get_by_role("button", name="Actions for disk.iso").click()
-        await page.get_by_role("menuitem", name="Copy path").click()
-        await expect(page.get_by_text("Copied", exact=True)).to_be_visible()
+        await page.get_by_role("combobox", name="Node").select_option("")
         (first.downloads / "disk.iso").unlink()
         await page.get_by_role("link", name="Download: disk.iso").click()
         await expect(page.locator(".ac-toast-error")).to_contain_text("disk.iso was moved or deleted")
+        await expect(names).to_have_text(["clip.mp4"])
+        await expect(page.get_by_role("button", name="Completed").locator("small")).to_have_text("1")
+        await page.get_by_role("button", name="Needs attention").click()
         await page.get_by_role("link", name="disk.iso", exact=True).click()
         await expect(page.locator(".ac-task-top")).to_contain_text("Files missing")
         await expect(page.locator(".ac-task-error button")).to_have_text(["Download again", "Remove"])
@@ -116,13 +116,14 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await expect(copies).to_have_count(1)
         await ask(first, "POST", f"/nodes/{third.name}/undrain")
 
-        await choose("Copy to a node")
-        await dialog.get_by_role("radio", name=first.name).check()
-        await dialog.get_by_role("button", name="Copy", exact=True).click()
+        await choose("Save to")
+        await dialog.get_by_label("Save to").select_option(first.name)
+        await dialog.get_by_role("button", name="Save").click()
         await expect(copies).to_contain_text(["Stored", "Stored"])
-        await choose("Move to a node")
-        await dialog.get_by_role("group", name="From").get_by_role("radio", name=first.name).check()
-        await dialog.get_by_role("button", name="Move to a node").click()
+        await choose("Save to")
+        await dialog.get_by_label("Save to").select_option(third.name)
+        await dialog.get_by_role("radio", name=f"Remove it from {first.name}").check()
+        await dialog.get_by_role("button", name="Save").click()
         places = (await stored_on(task, nas, third))["locations"]
 
         for place, states in zip(places, (["Stored", "Damaged"], ["Damaged", "Damaged"]), strict=True):
@@ -140,4 +141,23 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await row.get_by_role("checkbox").check()
         await page.get_by_role("button", name="Verify").click()
         await expect(page.get_by_text("Verifying 1 download")).to_be_visible()
+
+        await ask(first, "PATCH", "/settings", {"deliver_to": nas.name})
+        away = await stored_on(await add(first, web.url("/bytes/1000/away.iso")), nas)
+        await nas.kill()
+        await expect(page.get_by_role("button", name="Download: away.iso")).to_be_disabled(timeout=60_000)
+        assert await watched.violations() == []
+        waiting = await add(first, web.url("/bytes/3000/disk.iso"), node=first.name)
+        await watched.open(f"/downloads/{waiting['id']}")
+        await expect(page.locator(".ac-task-status")).to_contain_text(f"Downloaded. Waiting for {nas.name}")
+        await expect(page.get_by_role("link", name="Download", exact=True)).to_be_visible()
+        await page.get_by_role("button", name="Keep it here").click()
+        await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
+
+        await page.get_by_role("button", name="Add downloads").click()
+        await expect(dialog.locator("[name=deliver_to] option:checked")).to_have_text(nas.name)
+        await dialog.get_by_label("Links", exact=True).fill(away["url"])
+        await dialog.get_by_role("button", name="Add", exact=True).click()
+        await dialog.get_by_role("button", name="Download again").click()
+        await until((first.downloads / "away.iso").exists, "this node has the file")
         watched.clean()

@@ -106,6 +106,7 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     dialog = page.locator("dialog")
     await page.locator("[name=text]").fill(f"{server.url}album/")
     await page.get_by_label("[1].txt").uncheck()
+    await page.get_by_role("button", name="More options").click()
     await page.get_by_label("Exclude").fill("*.log")
     await expect(dialog).to_contain_text("2 of 3 · 6 B")
     await expect(dialog).to_contain_text(f"album on {node.name}")
@@ -168,6 +169,7 @@ async def test_quantization_and_page_of_a_file_are_added_as_models(watched: Watc
 
         await watched.open("/downloads?add=")
         await page.locator("[name=text]").fill(f"{served.site.url}/org/vision/blob/main/vae.bin")
+        await page.get_by_role("button", name="More options").click()
         await expect(page.get_by_label("Access token")).to_be_visible()
         await button(page, "Add folder").click()
         await expect(page.locator(".ac-status-completed", has_text="vision-vae")).to_contain_text("1 file")
@@ -210,7 +212,8 @@ async def test_named_list_is_one_row_with_pages_of_files(watched: Watched, serve
     _, other = await node.post(routes.TASKS, {"url": f"{server.url}other", "paused": True})
     page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill("\n".join(f"{server.url}part-{number}" for number in range(52)))
-    await page.get_by_label("Group name").fill("parts")
+    await page.get_by_role("button", name="More options").click()
+    await page.get_by_label("Folder name").fill("parts")
     await page.get_by_label("Add as paused").check()
     await button(page, "Add 52").click()
     await page.locator(".ac-status-paused", has_text="0 of 52 files").get_by_role("link", name="parts").click()
@@ -264,6 +267,7 @@ async def test_interval_is_chosen_and_turned_off(watched: Watched, server: Serve
     server.files["daily/a.txt"] = "a"
     page = await watched.open("/downloads?add=")
     await page.locator("[name=text]").fill(f"{server.url}daily/")
+    await page.get_by_role("button", name="More options").click()
     await page.get_by_label("Sync automatically").select_option(label="Every day")
     await page.get_by_label("Replace changed files").check()
     await button(page, "Add folder").click()

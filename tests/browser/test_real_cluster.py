@@ -127,11 +127,11 @@ async def run_all_actions(watched: Watched, cluster: Cluster) -> None:
     running = await becomes(cluster, task, "downloading")
 
     await actions.get_by_role("button", name="More actions").click()
-    await page.get_by_role("menuitem", name="Move to a node").click()
+    await page.get_by_role("menuitem", name="Download on another node").click()
     dialog = page.get_by_role("dialog")
     to = next(node.name for node in cluster.living() if node.name != running["node_name"])
     await dialog.get_by_role("radio", name=to).check()
-    await dialog.get_by_role("button", name="Move to a node").click()
+    await dialog.get_by_role("button", name="Switch node").click()
     moved = await becomes(cluster, task, "downloading", on=to)
     await expect(page.locator(".ac-task-status")).to_contain_text(to)
     await expect(page.locator(".ac-task-history")).to_contain_text("moved")
@@ -195,9 +195,9 @@ async def add_duplicate(page: Page, link: str) -> None:
 async def move_selected(watched: Watched, to: Node) -> None:
     page = await watched.open("/downloads?q=disk")
     await page.get_by_label("Select all on this page").check()
-    await page.get_by_role("toolbar").get_by_role("button", name="Move to a node").click()
+    await page.get_by_role("toolbar").get_by_role("button", name="Download on another node").click()
     await page.get_by_role("radio", name=to.name).check()
-    await page.get_by_role("dialog").get_by_role("button", name="Move to a node").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Switch node").click()
     await expect(toast(page, "Moving")).to_be_visible()
 
 

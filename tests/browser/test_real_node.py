@@ -188,6 +188,7 @@ async def test_pasted_downloads_can_be_edited_and_found(watched: Watched, node: 
     await page.locator("textarea[name=text]").fill(
         "\n".join([*(f"Get it at {link}, now" for link in links), "http://"])
     )
+    await page.get_by_role("button", name="More options").click()
     await page.get_by_label("Add as paused").check()
     await page.get_by_role("button", name="Add 4").click()
     await expect(page.locator(".ac-add-added.ac-tone-ok")).to_have_text("4 downloads added")
@@ -267,6 +268,7 @@ async def test_failed_download_shows_its_bytes_and_continues_with_a_login(watche
     async with scripted(respond) as server:
         page = await watched.open("/downloads?add=")
         await page.locator("textarea[name=text]").fill(f"{server.url}/get")
+        await page.get_by_role("button", name="More options").click()
         await page.get_by_label("File name").fill("draft.bin")
         await page.get_by_label("Add as paused").check()
         await page.locator("dialog button[type=submit]").click()

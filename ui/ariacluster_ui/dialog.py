@@ -36,6 +36,11 @@ def select_field(name: str, label: str, value: str, options: Mapping[str, str]) 
     return {"name": name, "type": "select", "label": label, "value": value, "options": [*options.items()]}
 
 
+def save_to_field(value: str, empty_label: str = "", *, nodes_only: bool = False) -> Field:
+    """The control of `controls/save_to.js`. Its name is `deliver_to`."""
+    return {"name": "deliver_to", "type": "save_to", "value": value, "empty": empty_label, "nodes_only": nodes_only}
+
+
 def files_field(name: str, files: Sequence[LiveFile]) -> Field:
     """Its value is the list of the numbers of the selected files."""
     rows = [[file.number, file.path, file.length] for file in files]

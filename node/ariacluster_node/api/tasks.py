@@ -11,7 +11,7 @@ from ariacluster.domain.errors import (
     Unavailable,
 )
 from ariacluster.domain.file_types import FILE_TYPES
-from ariacluster.domain.task import ATTENTION, MAX_TEXT, TaskState
+from ariacluster.domain.task import ATTENTION, INTACT, MAX_TEXT, TaskState
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
@@ -173,7 +173,8 @@ async def bulk(request: web.Request) -> web.Response:
     parameters=(
         Parameter(
             "status",
-            f"Only tasks with one of these statuses: {', '.join(TaskState)}. `{ATTENTION}` selects those that need you.",
+            f"Only tasks with one of these statuses: {', '.join(TaskState)}. `{ATTENTION}` selects those that need you, "
+            f"and `{INTACT}` the completed ones that have not lost their files.",
             COMMA_LIST,
         ),
         Parameter("node", "Only tasks that run on this node, or whose files went there: its id or name.", TEXT),

@@ -63,10 +63,10 @@ class AttentionIndex:
             counts[trouble] += len(seqs)
         return {trouble: counts[trouble] for trouble in Trouble if counts[trouble]}
 
-    async def seqs(self) -> set[int]:
-        """Return the sequence numbers of all tasks that need attention."""
+    async def seqs(self, only: Trouble | None = None) -> set[int]:
+        """Return the sequence numbers of all tasks that need attention, or of those with one trouble."""
         await self._read_all()
-        return set().union(*(seqs for _, seqs in self._troubled()))
+        return set().union(*(seqs for trouble, seqs in self._troubled() if only in (None, trouble)))
 
     def judge(self) -> Judge:
         """Return a judge for the cluster as it is now."""

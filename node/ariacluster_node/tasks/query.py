@@ -14,7 +14,7 @@ import secrets
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import Generic, NamedTuple, TypeVar
 
 from sortedcontainers import SortedList
@@ -22,7 +22,7 @@ from sortedcontainers import SortedList
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
-from ariacluster.domain.task import ATTENTION, DOWNLOADED, Task, TaskState, name_of
+from ariacluster.domain.task import ATTENTION, DOWNLOADED, INTACT, Task, TaskState, Trouble, name_of
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
@@ -126,11 +126,14 @@ class TaskSelector(NamedTuple):
     name: str = ""
     attention: bool = False
     """Whether the tasks that need attention match, as an alternative to `states`."""
+    without_lost: bool = False
+    """Whether to leave out the completed tasks that have lost their files."""
 
     @property
     def by_state_only(self) -> bool:
         """Whether it has no condition except `states`, which the state's own indexes can answer."""
-        return not (self.ids or self.node or self.tags or self.q or self.files or self.name or self.attention)
+        needs_index = self.attention or self.without_lost
+        return not (self.ids or self.node or self.tags or self.q or self.files or self.name or needs_index)
 
     @property
     def selects_all(self) -> bool:
@@ -213,10 +216,12 @@ class TaskQuery:
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
         member = self._node_actions.find_ever(request.node) if request.node is not None else None
+        statuses = [TaskState.COMPLETED if status == INTACT else status for status in request.status]
         return TaskSelector(
             ids=frozenset(one.lower() for one in request.ids),
-            states=frozenset(_parse_state(status) for status in request.status if status != ATTENTION),
+            states=frozenset(_parse_state(status) for status in statuses if status != ATTENTION),
             attention=ATTENTION in request.status,
+            without_lost=INTACT in request.status and TaskState.COMPLETED not in request.status,
             node=NodeSelector(member.id, member.folder) if member else None,
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_parse_words(request.q),
@@ -327,6 +332,10 @@ class TaskQuery:
         modified."""
         if selector.attention:
             return await self._seqs_with_attention(selector, sort)
+        if selector.without_lost:
+            lost = await self._attention.seqs(Trouble.LOST)
+            found = await self._seqs(selector._replace(without_lost=False), sort)
+            return array("Q", filterfalse(lost.__contains__, found)) if lost else found
         if selector.ids and sort == "created":
             tasks = self._replica.state.tasks
             chosen = {task.seq for i in selector.ids if (task := tasks.get(i))}

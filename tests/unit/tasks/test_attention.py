@@ -107,6 +107,19 @@ async def test_removed_node_is_trouble_but_sleeping_one_is_not(home: Home) -> No
     assert await home.troubles() == {"tagged": "no_node"}
 
 
+@pytest.mark.parametrize("sort", ["created", "-updated"])
+async def test_intact_downloads_are_the_completed_ones_that_are_not_lost(home: Home, sort: str) -> None:
+    await home.complete("there")
+    await home.complete("here", home.node.me.id)
+    await home.add("waiting")
+    await home.commit(Unregister(NAS))
+    query = home.services.task_query
+    page = await query.page(
+        query.parse_filter(TaskFilter(status=["intact"])), sort=sort, cursor=None, offset=0, limit=9
+    )
+    assert ([task.id for task in page.tasks], page.total) == (["here"], 1)
+
+
 async def test_missing_file_is_lost_unless_an_aria2_client_has_taken_it(home: Home) -> None:
     for name, from_rpc in (("mine", False), ("sonarr", True)):
         await home.complete(name, from_rpc=from_rpc)

@@ -21,9 +21,9 @@ def finished(**changes: Any) -> TaskResource:
 
 
 @pytest.mark.parametrize(
-    ("transfers", "progress"), [([RUNNING, BLOCKED], (40, 400, 50)), ([BLOCKED], (0, 0, 0)), ([], (0, 0, 0))]
+    ("transfers", "progress"), [([RUNNING, BLOCKED], (40, 400, 50)), ([BLOCKED], (100, 1000, 0)), ([], (100, 1000, 0))]
 )
-def test_delivering_task_has_the_progress_of_transfers_that_are_not_blocked(
+def test_delivering_task_has_the_progress_of_running_transfers_or_else_of_its_download(
     transfers: list[TransferResource], progress: tuple[int, int, int]
 ) -> None:
     row = list_row(finished(status="delivering", transfers=transfers))
@@ -38,7 +38,8 @@ def test_completed_task_stays_complete_while_it_is_copied() -> None:
 def test_row_says_what_a_delivery_waits_for() -> None:
     reason = message("copy.waiting", node="pi", reason=BLOCKED.reason)
     waiting = finished(status="delivering", transfers=[BLOCKED], **text_fields("reason", reason))
-    assert (list_row(waiting)["reason"], detail_row(waiting)["reason"]) == (BLOCKED.reason, reason)
+    assert (list_row(waiting)["reason"], detail_row(waiting)["reason"]) == (BLOCKED.reason, BLOCKED.reason)
+    assert list_row(waiting)["delivery"] == {"targets": ["pi"], "waits": True}
     assert detail_row(waiting)["copies"][-1]["reason"] == BLOCKED.reason
 
 
@@ -61,15 +62,15 @@ def test_state_of_a_copy(fields: dict[str, Any], shown: tuple[object, ...]) -> N
 @pytest.mark.parametrize(
     ("changes", "offered", "missing"),
     [
-        ({}, {"verify", "copy", "move"}, {"retry", "cancel", "cancel_copies"}),
-        ({"status": "delivering", "can_cancel_copies": True}, {"cancel", "edit_delivery"}, {"pause", "cancel_copies"}),
+        ({}, {"verify", "save_to"}, {"move", "keep_here", "retry", "cancel", "cancel_copies"}),
+        ({"status": "delivering", "can_cancel_copies": True}, {"cancel", "keep_here"}, {"pause", "cancel_copies"}),
         ({"status": "delivering", "can_retry_copies": True}, {"retry"}, {"move", "edit"}),
-        ({"status": "canceled"}, {"retry", "delete"}, {"copy"}),
+        ({"status": "canceled"}, {"retry", "delete"}, {"save_to"}),
         ({"can_cancel_copies": True, "can_retry_copies": True}, {"cancel_copies", "retry"}, {"cancel"}),
         (
             {"locations": [], "damaged": [DAMAGED], "can_retry_copies": True},
             {"redownload", "verify"},
-            {"share", "copy"},
+            {"share", "save_to"},
         ),
     ],
 )
@@ -80,3 +81,4 @@ def test_actions_depend_on_the_copies(changes: dict[str, Any], offered: set[str]
 def test_lost_files_can_be_downloaded_again_from_their_page() -> None:
     lost = finished(locations=[], damaged=[DAMAGED], can_retry_copies=True)
     assert detail_row(lost)["advice"]["actions"] == ["redownload", "remove"]
+    assert list_row(lost)["percent"] == 0

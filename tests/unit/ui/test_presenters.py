@@ -226,5 +226,5 @@ class TestNodeLimits:
 
 def test_deleting_all_matching_files_keeps_every_filter() -> None:
     view = list_query({"show": "completed", "node": "nas", "q": "cat"})
-    wanted = TaskFilter(status=["completed"], q="cat", stored_on="nas")
+    wanted = TaskFilter(status=["intact"], q="cat", stored_on="nas")
     assert matching_filter(view, "delete") == wanted

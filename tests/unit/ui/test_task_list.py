@@ -46,15 +46,27 @@ class TestRows:
 
     def test_every_status_has_an_icon_actions_and_a_tab(self) -> None:
         assert STATUS_ICONS.keys() == ALLOWED_ACTIONS.keys() == STATES
-        assert {state for states in LIST_TABS.values() for state in states} == {*STATES, "attention"}
+        assert {state for states in LIST_TABS.values() for state in states} == {
+            *STATES - {"completed"}, "intact", "attention"
+        }  # fmt: skip
 
 
 class TestActions:
     def test_bulk_actions_are_those_of_the_api(self) -> None:
-        assert {one.request or name for name, one in ACTIONS.items() if one.bulk} == set(TASK_BULK_ACTIONS)
+        requests = {action.request or name for name, action in ACTIONS.items() if action.bulk}
+        assert requests - {"save_to"} == set(TASK_BULK_ACTIONS) - {"copy"}
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
         others = {"cancel_copies", "resume_seeding", "stop_seeding", "sync", "replace_changed", "edit_schedule"}
-        repairs = {"keep", "trust", "log_in", "redownload", "add_folder", "exclude_failed", "accept_skipped"}
+        repairs = {
+            "keep",
+            "keep_here",
+            "trust",
+            "log_in",
+            "redownload",
+            "add_folder",
+            "exclude_failed",
+            "accept_skipped",
+        }
         assert by_status == ACTIONS.keys() - others - repairs
 
     def test_seeding_adds_its_actions(self) -> None:
@@ -276,14 +288,15 @@ class TestListActions:
         self, cluster: BusySite, visitor: Visitor, action: str, tab: str
     ) -> None:
         await show(visitor, show=tab)
-        ids, count = cluster.ids(*LIST_TABS[tab]), len(cluster.state.tasks)
+        states = ["completed"] if tab == "completed" else LIST_TABS[tab]
+        ids, count = cluster.ids(*states), len(cluster.state.tasks)
         await run(visitor, action)
         dialog = await visitor.shown(Dialog)
         assert f"{len(ids)} downloads" in dialog.props["heading"]
         assert ("frees" in dialog.props["text"]) == (action == "delete")
         assert len(cluster.state.tasks) == count
         await visitor.emit(Dialog, "confirm", {})
-        await until(lambda: not cluster.ids(*LIST_TABS[tab]), "it is done")
+        await until(lambda: not cluster.ids(*states), "it is done")
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
 
     async def test_cancel_of_selected_tasks_needs_confirmation(self, cluster: BusySite, visitor: Visitor) -> None:
@@ -340,6 +353,20 @@ class TestListActions:
         await run(visitor, action, cluster.ids("downloading"))
         await visitor.message("action_done")
         assert cluster.api.writes == []
+
+    async def test_save_to_copies_finished_downloads_and_redirects_the_others(
+        self, cluster: BusySite, visitor: Visitor
+    ) -> None:
+        await show(visitor)
+        done, running = (cluster.state.tasks[cluster.ids(status)[0]] for status in ("completed", "downloading"))
+        target = next(member for member in cluster.state.members.values() if not done.copy_in(member.folder))
+        await run(visitor, "save_to", [done.id, running.id])
+        await visitor.shown(Dialog)
+        await visitor.emit(Dialog, "confirm", {"deliver_to": target.name, "present": "keep"})
+        await visitor.toast("2 downloads will be saved")
+        copy = cluster.state.tasks[done.id].copy_in(target.folder)
+        assert copy is not None and not copy.replaces
+        assert cluster.state.tasks[running.id].spec.deliver_to == target.name
 
     async def test_move_opens_the_dialog_of_the_task(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)

@@ -52,12 +52,15 @@ class TestRows:
         assert row["actions"][0] == "retry"
 
     def test_reason_is_a_message_for_the_browser_to_translate(self) -> None:
+        assert detail_row(task(1, reason="All are busy.", reason_code="waiting.busy"))["reason"] == "waiting.busy"
+
+    def test_choice_of_the_node_is_not_explained(self) -> None:
         row = detail_row(task(1, **running(1, 2) | {"reason": "next in queue", "reason_code": "placement.next"}))
-        assert (row["assigned"], row["reason"]) == (True, "placement.next")
+        assert row["reason"] == ""
 
     def test_unknown_message_of_a_newer_node_is_shown_in_english(self) -> None:
         row = detail_row(task(1, reason="Wait for the moon.", reason_code="waiting.moon"))
-        assert (row["assigned"], row["reason"]) == (False, "Wait for the moon.")
+        assert row["reason"] == "Wait for the moon."
 
     def test_long_file_list_is_cut(self) -> None:
         files = [LiveFile(path=str(n), length=2, completed=1) for n in range(500)]
@@ -214,6 +217,19 @@ class TestPage:
         assert (await visitor.message("task"))["row"]["id"] == done
         await visitor.message("task_history")
 
+    @pytest.mark.parametrize(("keeps", "path"), [(True, "copy"), (False, "move")])
+    async def test_save_to_keeps_or_removes_the_present_copy(
+        self, cluster: BusySite, visitor: Visitor, row: TaskResource, keeps: bool, path: str
+    ) -> None:
+        await cluster.site.complete(row.id)
+        await open_task(visitor, row)
+        await visitor.emit(TaskDetail, "action", {"action": "save_to"})
+        target, present, _ = (await visitor.shown(Dialog)).props["fields"]
+        choice = present["options"][0 if keeps else 1]["value"]
+        await visitor.emit(Dialog, "confirm", {"deliver_to": target["value"], "present": choice})
+        await visitor.toast("will be saved")
+        assert cluster.api.writes == [f"POST /tasks/{row.id}/{path}"]
+
     async def test_share_shows_link_and_qr_code(self, cluster: BusySite, visitor: Visitor, row: TaskResource) -> None:
         await cluster.site.complete(row.id)
         await open_task(visitor, row)
@@ -236,9 +252,8 @@ class TestPage:
             ("remove", {}, "DELETE", ""),
             ("cancel", {}, "POST", "/cancel"),
             ("share", {"revoke": True}, "DELETE", "/share"),
-            ("copy", {"node": "borealis"}, "POST", "/copy"),
             ("move", {"node": "borealis"}, "POST", "/move"),
-            ("edit_delivery", {"deliver_to": "borealis", "copies": "all"}, "PATCH", ""),
+            ("save_to", {"deliver_to": "borealis", "copies": "all"}, "PATCH", ""),
         ],
     )
     async def test_action_with_a_dialog_waits_for_the_user(

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple, Protocol, Self
 
+from msgspec.structs import replace
+
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.units import format_size
@@ -94,12 +96,17 @@ class ManyTasks(NamedTuple):
         parts = [TaskFilter(ids=list(ids[start : start + MAX_IDS])) for start in range(0, len(ids), MAX_IDS)]
         return cls(parts, len(ids))
 
+    def with_status(self, *statuses: str) -> Self:
+        """Return those that have one of the statuses. The filters must have ids, because they lose their own statuses."""
+        return self._replace(filters=[replace(part, status=list(statuses)) for part in self.filters])
+
     async def run(self, store: Store, action: str, **values: Any) -> Result:
-        """`values`: for `bulk_action`."""
+        """`action`: one of `ACTIONS`, or of the API. `values`: for `bulk_action`."""
+        request = (action in ACTIONS and ACTIONS[action].request) or action
         changed: list[str] = []
         unchanged, reason = self.spared
         for part in self.filters:
-            result = await store.client.bulk_action(ACTIONS[action].request or action, part, **values)
+            result = await store.client.bulk_action(request, part, **values)
             changed += result.done
             unchanged += result.refused_count
             reason = reason or first_reason(result)

@@ -3,9 +3,10 @@
 from typing import Any
 
 from ariacluster.protocol.resources import TaskResource
-from ariacluster_ui.actions.confirm_and_undo import ManyTasks, TaskActions
+from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, TaskActions
 from ariacluster_ui.actions.pending_removals import PendingRemovals
-from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, move_or_copy_many
+from ariacluster_ui.actions.save_to import ask_for_many
+from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, move_many
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, matching_filter
@@ -68,15 +69,21 @@ class ListActions(TaskActions):
                 await self.run(action, target)
 
     def _open_form(self, action: str, target: ManyTasks) -> None:
-        async def run(**values: Any) -> None:
-            result = await target.run(self._layout.store, action, **values)
+        async def report(result: Result) -> None:
             if result.changed is not None:
                 self._layout.toast(result.changed.done_text(action), tone="ok")
             self.show_unchanged(result)
             await self.on_change()
 
+        async def run(**values: Any) -> None:
+            # A move of a finished download would take its files away, which "Save to" asks about.
+            tasks = target.with_status("pending", "queued", "downloading") if action == "move" else target
+            await report(await tasks.run(self._layout.store, action, **values))
+
         with self._layout.client.content:
-            if action == "edit":
+            if action == "save_to":
+                ask_for_many(self._layout.store, target, report)
+            elif action == "edit":
                 edit_many(self._layout, target.number, run)
             else:
-                move_or_copy_many(action, self._layout, target.number, run)
+                move_many(self._layout, target.number, run)

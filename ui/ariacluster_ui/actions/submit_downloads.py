@@ -50,6 +50,8 @@ class AddDialog:
         """The rows of the latest preview."""
         self._hub = ""
         """The cluster's mirror of Hugging Face."""
+        self._defaults: dict[str, Any] | None = None
+        """Where the settings save new downloads, and whether that depends on their tags."""
         layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
         dialog.on("check", self._check)
@@ -61,10 +63,11 @@ class AddDialog:
         text = str(event.args.get("text", ""))[:MAX_TEXT]
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(SETTINGS_TIMEOUT_S):
-                self._hub = (await self._layout.store.client.settings()).hf_endpoint
-        self._layout.send(
-            {"type": "links_checked", "request": event.args.get("request"), **check_text(text, self._hub)}
-        )
+                settings = await self._layout.store.client.settings()
+            self._hub = settings.hf_endpoint
+            self._defaults = {"deliver_to": settings.deliver_to or "", "has_rules": bool(settings.delivery_rules)}
+        reply = {"type": "links_checked", "request": event.args.get("request"), "defaults": self._defaults}
+        self._layout.send(reply | check_text(text, self._hub))
 
     def _stop_listing(self) -> None:
         if self._listing is not None:
@@ -134,7 +137,7 @@ class AddDialog:
                 self._uploads.discard(token)
             else:
                 rejected[file.name] = item
-        self._report(added, rejected, remaining)
+        await self._report(added, rejected, remaining)
         if pause and added and not rejected:
             ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
 
@@ -149,6 +152,12 @@ class AddDialog:
             )
             request = msgspec.structs.replace(request, include=include, exclude=exclude)
         result = await client.add_group(request)
+        if result.task.is_out_of_reach and not result.new_keepers:
+            row = {"text": result.task.name, "task": result.task.id, **_out_of_reach_fields()}
+            self._layout.send(
+                {"type": "add_result", "added": 0, "rejected": [row], "unlisted": 0, "text": form["text"]}
+            )
+            return
         if failed := form.get("failed_task"):
             with suppress(AriaClusterError):  # the group is added anyway
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
@@ -164,8 +173,16 @@ class AddDialog:
         if problem := cache_problem(result.task):
             self._layout.toast(translate(problem), seconds=HINT_S)
 
-    def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
+    async def _is_out_of_reach(self, task_id: str) -> bool:
+        with suppress(AriaClusterError):  # It is then reported like any other duplicate.
+            return (await self._layout.store.client.task(task_id)).is_out_of_reach
+        return False
+
+    async def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
         rows = rejected_rows(rejected)
+        for row in rows:
+            if row["code"] == "duplicate" and row["task"] and await self._is_out_of_reach(row["task"]):
+                row |= _out_of_reach_fields()
         unlisted = max(0, len(rejected) - len(rows))
         message = {"added": len(added), "rejected": rows, "unlisted": unlisted, "text": remaining}
         self._layout.send({"type": "add_result", **message})
@@ -200,6 +217,10 @@ async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub
         for number in set(range(entry.line, end + 1)) - invalid_lines:
             lines[number - 1] = ""
     return results, "\n".join(lines)
+
+
+def _out_of_reach_fields() -> dict[str, str]:
+    return {"code": "out_of_reach", "reason": t("add.out_of_reach")}
 
 
 def _error_fields(error: AriaClusterError) -> dict[str, Any]:

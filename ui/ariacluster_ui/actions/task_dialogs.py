@@ -1,4 +1,4 @@
-"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery, sync."""
+"""Dialogs for actions on one or many downloads: move, share, new link, trusted hosts, edit, sync."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -18,9 +18,9 @@ from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest
 from ariacluster.protocol.resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
+from ariacluster_ui.actions.save_to import ask_for_one, keep_here
 from ariacluster_ui.dialog import (
     Field,
-    Submit,
     button_field,
     checkbox_field,
     files_field,
@@ -61,10 +61,9 @@ class TaskDialogs(TaskActions):
             "log_in": self.trust,
             "trust": self.trust,
             "edit": self.edit,
-            "edit_delivery": self.edit_delivery,
+            "save_to": self.save_to,
             "edit_schedule": self.edit_schedule,
             "share": partial(self.share, file=file),
-            "copy": self.copy,
             "add_folder": self.add_folder,
         }
         dialog = dialogs.get(action)
@@ -72,6 +71,9 @@ class TaskDialogs(TaskActions):
             dialog(task)
         elif action in ("sync", "replace_changed"):
             await self.sync(task, replace=action == "replace_changed")
+        elif action == "keep_here":
+            with self._layout.showing_errors():
+                await self._finish(keep_here(self._layout.store.client, task), t("task.done.keep", name=task.name))
         elif action == "accept_skipped":
             self.accept_skipped(task)
         elif action == "exclude_failed":
@@ -153,36 +155,22 @@ class TaskDialogs(TaskActions):
             open_dialog(heading, text, action=action, submit=submit, fields=fields)
 
     def move(self, task: TaskResource) -> None:
+        """Ask for the node that continues an unfinished download."""
+
         async def submit(values: dict[str, Any]) -> None:
-            moving = self._layout.store.client.move(task.id, str(values.get("node")), source=values.get("from"))
+            moving = self._layout.store.client.move(task.id, str(values.get("node")))
             await self._finish(moving, t("task.done.move", name=task.name))
 
-        holder = task.locations[0].node.name if task.locations else task.node_name
-        text = t("task.move.text_completed" if task.status == "completed" else "task.move.text", node=holder)
-        fields = []
-        if len(task.locations) > 1:
-            sources = [(place.node.id, place.node.name, place.path) for place in task.locations]
-            text, fields = (
-                t("task.move.text_several"),
-                [radio_field("from", t("task.move.from"), sources[0][0], sources)],
-            )
-        self._ask_for_node(task, t("task.move.title"), text, t("task.do.move"), submit, *fields)
+        if (field := _node_field(self._layout, task.node_id)) is not None:
+            heading, text, action = t("task.do.move"), t("task.move.text"), t("task.move.action")
+            open_dialog(heading, text, action=action, submit=submit, fields=[field])
 
-    def copy(self, task: TaskResource) -> None:
-        async def submit(values: dict[str, Any]) -> None:
-            copying = self._layout.store.client.copy(task.id, str(values.get("node")))
-            await self._finish(copying, t("task.done.copy", name=task.name))
+    def save_to(self, task: TaskResource) -> None:
+        async def report() -> None:
+            self._layout.toast(t("task.done.save_to", name=task.name), tone="ok")
+            await self.on_change()
 
-        text = t("task.copy.text", nodes=[place.node.name for place in task.locations])
-        self._ask_for_node(task, t("task.copy.title"), text, t("task.copy.action"), submit)
-
-    def _ask_for_node(
-        self, task: TaskResource, heading: str, text: str, action: str, submit: Submit, *fields: Field
-    ) -> None:
-        current = [task.node_id, *(place.node.id for place in task.locations)]
-        field = _node_field(self._layout, *current, needs_slot=task.result is None)
-        if field is not None:
-            open_dialog(heading, text, action=action, submit=submit, fields=[*fields, field])
+        ask_for_one(self._layout.store, task, report)
 
     def share(self, task: TaskResource, *, file: int = 0) -> None:
         async def submit(values: dict[str, Any]) -> None:
@@ -274,31 +262,6 @@ class TaskDialogs(TaskActions):
             fields.insert(0, text_field("out", t("add.file_name"), task.name))
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
 
-    def edit_delivery(self, task: TaskResource) -> None:
-        async def submit(values: dict[str, Any]) -> None:
-            copies = str(values.get("copies", ""))
-            patch = TaskPatch(
-                deliver_to=str(values.get("deliver_to", "")) or None,
-                copies="all" if copies == "all" else _parse_number(copies, "copies") if copies else None,
-            )
-            if task.group and not patch.deliver_to:
-                patch = TaskPatch(copies=patch.copies)
-            await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
-
-        names = {node.id: node.name for node in self._layout.store.nodes.values()}
-        # A target only adds a keeper to a group. The previous one may have lost the group in a move.
-        target = "" if task.group else task.deliver_to or ""
-        copies = str(task.copies or "")
-        nodes = {node: name for node, name in sorted(names.items(), key=lambda one: one[1]) if name != target}
-        everywhere = {"all": t("task.delivery.all")}
-        targets = nodes | {target: task.deliver_to_name or target, "": t("task.delivery.none")} | everywhere
-        numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere
-        fields = [
-            select_field("deliver_to", t("task.deliver_to"), target, targets),
-            select_field("copies", t("add.copies"), copies, numbers | {"": t("task.delivery.any_copies")}),
-        ]
-        open_dialog(t("task.do.edit_delivery"), t("task.delivery.text"), action=t("save"), submit=submit, fields=fields)
-
     def edit_schedule(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
             patch = TaskPatch(sync_every=parse_interval(values), sync_replaces=bool(values.get("sync_replaces")))
@@ -355,21 +318,20 @@ def _limit_field(name: str, options: dict[str, str]) -> Field:
     return text_field(name, t(f"option.{name}"), limit_text(name, options), help=t(f"option.{name}.help"))
 
 
-def _node_field(layout: Layout, *current: str | None, needs_slot: bool) -> Field | None:
-    """Return a field with the nodes that can take a download from the `current` ones. Says so if there are none."""
+def _node_field(layout: Layout, current: str | None = None) -> Field | None:
+    """Return a field with the nodes that can take a download from the `current` one. Says so if there are none."""
     nodes = [
         node
         for node in sorted(layout.store.nodes.values(), key=lambda node: node.name)
-        if node.status in ("online", "busy") and node.id not in current
+        if node.status in ("online", "busy") and node.id != current
     ]
     if not nodes:
         layout.toast(t("task.move.none"), tone="error")
         return None
-    key = "task.move.free" if needs_slot else "task.copy.free"
     options = []
     for node in nodes:
         free = format_size(node.disk_free) if node.disk_total else "?"
-        options.append((node.id, node.name, t(key, used=node.used_slots, n=node.total_slots, size=free)))
+        options.append((node.id, node.name, t("task.move.free", used=node.used_slots, n=node.total_slots, size=free)))
     return radio_field("node", t("task.move.to"), nodes[0].id, options)
 
 
@@ -377,17 +339,17 @@ Run = Callable[..., Awaitable[None]]
 """Runs an action on many downloads, with the arguments of `NodeClient.bulk_action`."""
 
 
-def move_or_copy_many(action: str, layout: Layout, number: int, run: Run) -> None:
-    """Ask for the node of the action `move` or `copy`."""
-    field = _node_field(layout, needs_slot=action == "move")
+def move_many(layout: Layout, number: int, run: Run) -> None:
+    """Ask for the node that continues the downloads."""
+    field = _node_field(layout)
     if field is None:
         return
 
     async def submit(values: dict[str, Any]) -> None:
         await run(node=str(values.get("node")))
 
-    heading, text = t(f"tasks.{action}.title", n=number), t(f"tasks.{action}.text")
-    open_dialog(heading, text, action=t(f"task.do.{action}"), submit=submit, fields=[field])
+    heading, text = t("tasks.move.title", n=number), t("task.move.text")
+    open_dialog(heading, text, action=t("task.move.action"), submit=submit, fields=[field])
 
 
 def edit_many(layout: Layout, number: int, run: Run) -> None:

@@ -8,6 +8,7 @@ import msgspec
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError, NotFound
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.resources import LiveResource, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
@@ -176,4 +177,6 @@ class TaskPage:
             return
         entries = await self._layout.store.client.history(task=task.id, limit=MAX_HISTORY)
         self._last_event_seq = newest
-        self._layout.send({"type": "task_history", "rows": [event_row(entry) for entry in entries]})
+        # An assignment only explains the scheduler's choice. The start that follows names the node, too.
+        rows = [event_row(entry) for entry in entries if entry.kind != Kind.TASK_ASSIGNED]
+        self._layout.send({"type": "task_history", "rows": rows})

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from ariacluster.domain.task import ATTENTION
+from ariacluster.domain.task import ATTENTION, INTACT
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import BulkResult, GroupResource, TaskResource
@@ -35,11 +35,11 @@ ACTIONS: dict[str, Action] = {
     "pause": Action("pause", next_status="paused", undo="resume"),
     "retry": Action("rotate-ccw", next_status="pending"),
     "redownload": Action("rotate-ccw", request="retry"),
-    "copy": Action("copy", form=True),
+    "keep_here": Action("check", bulk=False),
+    "save_to": Action("hard-drive", form=True),
     "move": Action("move", form=True),
     "verify": Action("shield"),
     "edit": Action("pencil", form=True),
-    "edit_delivery": Action("pencil", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
     "sync": Action("refresh-cw", form=True, bulk=False),
     "replace_changed": Action("refresh-cw", form=True, bulk=False),
@@ -61,18 +61,18 @@ ACTIONS: dict[str, Action] = {
 """In the order of the buttons for selected downloads."""
 
 ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
-    "pending": ("pause", "edit", "move", "relink", "cancel", "remove"),
-    "queued": ("pause", "edit", "move", "relink", "cancel", "remove"),
-    "downloading": ("pause", "edit", "move", "relink", "cancel", "remove"),
-    "delivering": ("edit_delivery", "cancel", "verify", "remove", "delete"),
-    "paused": ("resume", "edit", "relink", "cancel", "remove"),
+    "pending": ("pause", "edit", "save_to", "move", "relink", "cancel", "remove"),
+    "queued": ("pause", "edit", "save_to", "move", "relink", "cancel", "remove"),
+    "downloading": ("pause", "edit", "save_to", "move", "relink", "cancel", "remove"),
+    "delivering": ("save_to", "cancel", "verify", "remove", "delete"),
+    "paused": ("resume", "edit", "save_to", "relink", "cancel", "remove"),
     "failed": ("retry", "relink", "remove"),
     "canceled": ("retry", "remove"),
-    "completed": ("share", "copy", "move", "verify", "edit_delivery", "remove", "delete"),
+    "completed": ("share", "save_to", "verify", "remove", "delete"),
 }
 """By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
 
-LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove")}
+LIST_ACTIONS = ALLOWED_ACTIONS | {ATTENTION: ("retry", "remove"), INTACT: ALLOWED_ACTIONS["completed"]}
 """The actions for all downloads that a filter by status selects."""
 
 GROUP_ACTIONS = (
@@ -80,6 +80,7 @@ GROUP_ACTIONS = (
         "pause",
         "resume",
         "redownload",
+        "keep_here",
         "retry",
         "exclude_failed",
         "accept_skipped",
@@ -88,7 +89,7 @@ GROUP_ACTIONS = (
         "log_in",
         "edit",
     ),
-    *("share", "copy", "move", "verify", "edit_delivery", "edit_schedule", "cancel", "remove", "delete"),
+    *("share", "save_to", "verify", "edit_schedule", "cancel", "remove", "delete"),
 )
 """All that a group can have, the most common action first."""
 
@@ -102,6 +103,11 @@ def allowed_actions(task: TaskResource) -> list[str]:
     return _group_actions(task, task.group, actions) if task.group else actions
 
 
+def waits_for_delivery(task: TaskResource) -> bool:
+    """Return whether the task is downloaded, but its files are not on their way to where they should be saved."""
+    return task.status == "delivering" and not any(transfer.status == "running" for transfer in task.transfers)
+
+
 def _task_actions(task: TaskResource) -> list[str]:
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
     if task.is_folder_link:
@@ -110,6 +116,8 @@ def _task_actions(task: TaskResource) -> list[str]:
         actions.insert(0, "log_in")
     if task.status == "completed" and task.can_cancel_copies:
         actions.insert(0, "cancel_copies")
+    if waits_for_delivery(task) and task.locations:
+        actions.insert(0, "keep_here")
     if task.seeding:
         actions[:0] = ["resume_seeding", "stop_seeding"] if task.seeding == "paused" else ["stop_seeding"]
     if task.status == "canceled" and task.locations:
@@ -117,13 +125,13 @@ def _task_actions(task: TaskResource) -> list[str]:
     if task.result and not task.result.file_count:  # a dry run
         return ["remove"]
     if task.result and not task.locations:
-        actions = [action for action in actions if action not in ("share", "copy", "move", "edit_delivery")]
+        actions = [action for action in actions if action not in ("share", "save_to")]
     return ["redownload" if task.has_lost_files else "retry", *actions] if task.can_retry_copies else actions
 
 
 def _group_actions(task: TaskResource, group: GroupResource, actions: list[str]) -> list[str]:
     """Adapt the `actions` of any task to a group, which has finished files before it is completed."""
-    offered = {*actions, "edit_delivery"}
+    offered = {*actions, "save_to"}
     has_files = "completed" in group.files_by_status
     if task.urls:
         offered |= {"sync", "edit_schedule"}

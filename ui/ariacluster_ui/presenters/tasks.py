@@ -9,7 +9,7 @@ import msgspec
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
-from ariacluster.domain.task import ATTENTION, Trouble
+from ariacluster.domain.task import ATTENTION, INTACT, Trouble
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.resources import (
     LiveResource,
@@ -21,7 +21,7 @@ from ariacluster.protocol.resources import (
 )
 from ariacluster.protocol.routes import SORTS
 from ariacluster_ui.i18n import t
-from ariacluster_ui.presenters.allowed_actions import allowed_actions
+from ariacluster_ui.presenters.allowed_actions import allowed_actions, waits_for_delivery
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
 
 OPTIONS_WITH_CONTROLS = frozenset({*LIMITS, KEEP_PAGE, PAUSE_METADATA, SELECT_FILE, TRUSTED_HOSTS})
@@ -39,9 +39,6 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
 }
 """Icon and tone by status."""
 
-ASSIGNED = ("queued", "downloading", "completed")
-"""In these states, `reason` says why the node was chosen; in the others, why the task waits."""
-
 FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.", "sync.")
 """Reason codes with these prefixes describe the files, not the choice of the node."""
 
@@ -55,7 +52,7 @@ LIST_TABS: dict[str, tuple[str, ...]] = {
     "delivering": ("delivering",),
     "waiting": ("pending", "queued"),
     "paused": ("paused",),
-    "completed": ("completed",),
+    "completed": (INTACT,),
     "failed": ("failed",),
     "canceled": ("canceled",),
 }
@@ -80,9 +77,16 @@ CELL_LEVELS = 9
 
 
 def short_row(task: TaskResource) -> dict[str, Any]:
-    """The progress of a task that is delivering is that of its transfers, without the blocked ones."""
+    """The progress of a task that is delivering is that of its transfers, without the blocked ones.
+
+    While it waits, it is that of its download.
+    """
     done, speed, percent = task.completed_bytes, task.download_speed, task.progress
-    if task.status == "delivering" and not task.group:
+    if task.has_lost_files:
+        done, percent = 0, 0
+    elif waits_for_delivery(task):
+        done, speed, percent = task.total_bytes, 0, 100
+    elif task.status == "delivering" and not task.group:
         moving = [transfer for transfer in task.transfers if not transfer.reason]
         percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
         done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
@@ -98,15 +102,9 @@ def short_row(task: TaskResource) -> dict[str, Any]:
 
 
 def list_row(task: TaskResource) -> dict[str, Any]:
-    """`reason`: why the task waits, or what went wrong. Why its node was chosen is on the task's own page."""
-    stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
-    chosen = stored or task.reason_code.startswith("placement.") or task.reason_code in TRANSFER_PROGRESS
-    reason = "" if chosen else _reason(task)
+    reason = _reason(task)
     if task.file_choice == "ready" or (task.file_choice and not reason):
         reason = f"task.choice.{task.file_choice}"
-    if task.reason_code == "copy.waiting" and task.transfers:  # the row already names the node
-        blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
-        reason = message_or_text(blocked.reason_code, blocked.reason_values, blocked.reason)
     return short_row(task) | {
         "status": task.status,
         "kind": kind_of(task),
@@ -114,7 +112,8 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "connections": task.connections,
         "priority": task.priority,
         "reason": reason,
-        "attention": task.attention is not None,
+        "attention": task.attention,
+        "delivery": _delivery_row(task),
         "unsynced": task.unsynced,
         "copies": copy_rows(task),
         "actions": allowed_actions(task),
@@ -130,23 +129,18 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "status": task.status,
         "icon": icon,
         "tone": tone,
-        "kind": kind_of(task),
         "priority": task.priority,
         "tags": _tags(task),
-        "only_node": task.node,
+        "only_node": task.pinned_node_name,
         "unsynced": task.unsynced,
         "reason": _reason(task),
-        "assigned": task.status in ASSIGNED
-        and task.node_id is not None
-        and not task.reason_code.startswith(FILE_REASON_PREFIXES),
+        "delivery": _delivery_row(task),
         "copies": copy_rows(task),
         "wanted_copies": task.copies,
-        "deliver_to": None if task.group else task.deliver_to,
+        "deliver_to": None if task.group else task.deliver_to_name,
         "keepers": [node.name for node in task.group.keepers] if task.group else [],
         "advice": _advice(task),
         "file_choice": task.file_choice,
-        "connections": task.connections,
-        "max_attempts": task.max_attempts,
         "links": task.urls,
         "secrets": task.secrets,
         "options": [[key, value] for key, value in sorted(task.options.items()) if key not in OPTIONS_WITH_CONTROLS],
@@ -167,7 +161,6 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
                 "attempt": None if failure.is_unreachable else failure.attempt,
                 "node": failure.node_name,
                 "at": round(failure.at.timestamp()),
-                "code": failure.aria2_code,
                 "text": message_or_text(failure.message_code, failure.message_values, failure.message),
                 "detail": failure.detail,
             }
@@ -265,6 +258,8 @@ def kind_of(task: TaskResource) -> str:
     """Return `group`, `torrent`, `metalink`, `magnet`, or the scheme of the first link."""
     if task.group:
         return "group"
+    if task.info_hash:
+        return "torrent"
     return task.document or (task.url.partition(":")[0] if task.url else "")
 
 
@@ -334,7 +329,23 @@ def cache_problem(task: TaskResource) -> str:
     return message_or_text(group.cache_problem_code, group.cache_problem_values, group.cache_problem) if group else ""
 
 
+def _delivery_row(task: TaskResource) -> dict[str, Any] | None:
+    """Return the `targets` of a task that is delivering, as values of `deliver_to`, and whether it `waits` for them."""
+    if task.status != "delivering":
+        return None
+    targets = [transfer.node.name for transfer in task.transfers] or [task.deliver_to_name or ""]
+    return {"targets": targets, "waits": waits_for_delivery(task)}
+
+
 def _reason(task: TaskResource) -> str:
+    """Return why the task waits, or what went wrong. Why its node was chosen is of no use to most people."""
+    is_stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
+    if task.reason_code.startswith("placement.") or task.reason_code in TRANSFER_PROGRESS:
+        return ""
+    if task.reason_code == "copy.waiting" and task.transfers:  # The node is named beside the reason.
+        blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
+        is_obvious = blocked.reason_code == "unavailable.offline"
+        return "" if is_obvious else message_or_text(blocked.reason_code, blocked.reason_values, blocked.reason)
     if task.has_lost_files and task.damaged:  # without the advice to retry, because there is a button for that
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
@@ -342,6 +353,8 @@ def _reason(task: TaskResource) -> str:
         return "task.reason.skipped"
     if task.reason_code == "sync.changed":  # The page has buttons for these commands, too.
         return "task.reason.changed"
+    if is_stored and not task.attention:
+        return ""
     return message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
 
 

@@ -13,8 +13,9 @@ let lastRequest = 0;
 export const FolderPreview = {
   components: { FileChoice, GroupChanges, Icon },
   // `link`: from `check_text`. `detect`: the link may turn out to be a file. `automatic`: list it without a click.
-  props: { link: Object, values: Object, detect: Boolean, automatic: Boolean },
-  emits: ["preview", "status", "file", "leave"],
+  // `optionsElement`: where its fields go. It emits `failed` if they may be needed, such as a token.
+  props: { link: Object, values: Object, detect: Boolean, automatic: Boolean, optionsElement: Object },
+  emits: ["preview", "status", "file", "failed", "leave"],
   data: () => ({
     fields: { include: "", exclude: "", token: "", hub: "", replace: false },
     syncEvery: "0", // seconds; not among the `fields`, because it doesn't change the preview
@@ -85,6 +86,7 @@ export const FolderPreview = {
       this.listingSince = null;
       this.error = error || "";
       if (code === "not_a_folder" && this.detect) this.$emit("file");
+      else if (error || !files.length) this.$emit("failed");
       if (error) return;
       // Without its patterns, an existing group would get all the files that the user once left out.
       if (!this.preview && !this.fields.include && !this.fields.exclude) Object.assign(this.fields, patterns);
@@ -96,7 +98,7 @@ export const FolderPreview = {
     },
   },
   template: `
-<div class="ac-folder">
+<div v-show="status === 'listing' || error || preview" class="ac-folder">
   <p v-if="status === 'listing'" class="ac-folder-status"><progress :aria-label="t('folder.listing')"></progress><span role="status">{{ t('folder.listing') }}</span><small class="ac-muted ac-num">{{ elapsed }}</small></p>
   <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
   <p v-else-if="preview" class="ac-folder-status"><Icon name="folder"/><b>{{ t('folder.target', {folder: preview.folder, node: preview.keepers}) }}</b><small v-if="preview.free !== null" class="ac-muted ac-num">{{ t('folder.free', {size: size(preview.free)}) }}</small></p>
@@ -110,11 +112,13 @@ export const FolderPreview = {
     <p v-else class="ac-warning">{{ t('group.nothing_selected', {total: preview.excluded}) }}</p>
     <small v-if="files.length && preview.excluded" class="ac-muted">{{ t('folder.excluded', {n: preview.excluded}) }}</small>
   </template>
+  <Teleport v-if="optionsElement" :to="optionsElement">
   <div class="ac-field-pair"><label v-for="name in ['include', 'exclude']" :key="name" class="ac-field"><span>{{ t('folder.patterns.' + name) }}</span>
     <textarea v-model="fields[name]" :name="name" :rows="Math.min(4, fields[name].split('\\n').length)" autocomplete="off" autocapitalize="off" spellcheck="false"></textarea><small>{{ t('folder.patterns.' + name + '_help') }}</small></label></div>
   <label v-if="preview" class="ac-field"><span>{{ t('sync.every') }}</span><select v-model="syncEvery" name="sync_every"><option v-for="(label, seconds) in preview.intervals" :key="seconds" :value="seconds">{{ preview.group && seconds === '0' ? t('tasks.edit.keep') : label }}</option></select></label>
   <label v-if="syncEvery !== '0'" class="ac-check"><input type="checkbox" v-model="fields.replace" name="sync_replaces"><span>{{ t('sync.replaces') }}<small class="ac-muted">{{ t('sync.help') }}</small></span></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.token') }}</span><input v-model="fields.token" type="password" name="token" autocomplete="new-password"><small>{{ t('folder.token_help') }}</small></label>
   <label v-if="link.is_model" class="ac-field"><span>{{ t('folder.hub') }}</span><input v-model.lazy="fields.hub" name="hub" inputmode="url" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('folder.hub_help') }}</small></label>
+  </Teleport>
 </div>`,
 };

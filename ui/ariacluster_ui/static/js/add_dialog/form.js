@@ -1,8 +1,10 @@
 // The dialog for new downloads. Links are checked while the user types; torrent and Metalink files are uploaded at once.
 // It opens when the user pastes or drops links or files anywhere on a page.
-import { Icon, format, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
+import { Icon, format, nodeName, onMessage, queryParams, setQuery, state, t, url } from "ariacluster";
 import { FolderPreview } from "ariacluster/add_dialog/folder.js";
+import { MoreOptions } from "ariacluster/add_dialog/more_options.js";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
+import { SaveTo, targetName } from "ariacluster/controls/save_to.js";
 
 const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp|hf|s3):\/\/|magnet:[?%]|(?:huggingface|hf)\.co\/)/i;
 const LIST_FILE = /\.(txt|list)$/i;
@@ -29,8 +31,7 @@ const DEFAULTS = {
   paused: false,
   choose_files: false,
 };
-const ALWAYS_VISIBLE = [null, undefined, "text", "name", "out", "include", "node", "priority", "paused"]; // fields outside "More options"
-const PRIORITIES = ["low", "normal", "high", "urgent"];
+const ALWAYS_VISIBLE = [null, undefined, "text", "deliver_to", "dir"]; // fields outside "More options"
 const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" }; // by the status of the preview
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
 
@@ -45,18 +46,8 @@ const joinLines = (...texts) =>
     .filter(Boolean)
     .join("\n");
 
-// A group always has a target, so these are not hidden under "More options" for it.
-const DeliveryFields = {
-  props: { values: Object, field: String, nodes: Array },
-  computed: { here: ({ nodes }) => nodes.find((node) => node.id === state.summary.node?.id) },
-  methods: { t },
-  template: `
-<div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option v-if="here" value="here">{{ t('add.deliver_to.here', {node: here.name}) }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
-  <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option><option value="all">{{ t('add.deliver_to.all') }}</option></select><small>{{ t('add.copies.help') }}</small></label></div>`,
-};
-
 export default {
-  components: { DeliveryFields, FileChoice, FolderPreview, Icon },
+  components: { FileChoice, FolderPreview, Icon, MoreOptions, SaveTo },
   props: { limits: Array },
   emits: ["check", "preview", "submit"],
   data: () => ({
@@ -79,7 +70,8 @@ export default {
     unlisted: 0,
     moreOptions: false,
     key: newKey(),
-    priorities: PRIORITIES,
+    folderOptions: null, // the element under "More options" for the fields of a folder
+    defaults: null, // of the settings
   }),
   created() {
     const subscriptions = [
@@ -105,9 +97,6 @@ export default {
     for (const name of DRAG_EVENTS) removeEventListener(name, this.onDrag);
   },
   computed: {
-    nodes() {
-      return Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name));
-    },
     uploads() {
       return this.files.filter((file) => file.token);
     },
@@ -125,7 +114,7 @@ export default {
       },
     },
     offersName() {
-      return !this.files.length && this.count > 0;
+      return !this.files.length && (this.count > 1 || this.isFolder);
     },
     isGroup: ({ isFolder, offersName, values }) => isFolder || (offersName && !!values.name.trim()),
     // Torrents and Metalinks name their own files.
@@ -141,11 +130,30 @@ export default {
       if (this.isFolder) return t(FOLDER_LABELS[this.folderStatus] || "folder.add");
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
     },
-    // Any link may lead to a torrent, so "More options" always has the choice.
-    offersFileChoice() {
-      if (this.isGroup) return false;
-      return /magnet:|torrent/i.test(this.text) || this.moreOptions || this.values.choose_files;
+    linksTorrent: ({ text, isGroup }) => !isGroup && /magnet:|torrent/i.test(text),
+    // The fields under "More options" that only some downloads have a use for.
+    offered() {
+      const nodes = Object.values(state.nodes);
+      const isTorrent = this.linksTorrent || this.uploads.some((file) => file.kind === "torrent");
+      return {
+        name: this.offersName,
+        out: this.offersFileName,
+        checksum: this.offersFileName,
+        nodes: nodes.length > 1,
+        tags: this.defaults?.has_rules || nodes.some((node) => node.tags.length),
+        seeding: isTorrent,
+        trusted_hosts: !!this.values.headers || /:\/\/[^/\s]*@/.test(this.text),
+      };
     },
+    // Where the files go if the user chooses nothing. Empty: they stay with the node that the cluster chooses.
+    defaultTarget({ defaults, values }) {
+      if (!defaults) return "…";
+      if (defaults.has_rules && (values.tags || values.prefer_tags)) return t("add.by_rules");
+      if (defaults.deliver_to) return targetName(defaults.deliver_to);
+      if (values.node) return nodeName(values.node);
+      return this.isGroup || Object.keys(state.nodes).length === 1 ? state.summary.node?.name : "";
+    },
+    hasUnreachable: ({ rejected }) => rejected.some((row) => row.code === "out_of_reach"),
     hasDuplicates() {
       return this.rejected.some((row) => row.code === "duplicate");
     },
@@ -175,11 +183,12 @@ export default {
         this.previousFocus = document.activeElement;
         this.shown = true;
         await this.$nextTick();
+        this.folderOptions = this.$refs.folderOptions;
         this.$refs.dialog.showModal();
         this.$refs.text.focus();
       }
       if (text) this.text = joinLines(this.text, text);
-      if (this.text && !this.check) this.checkText();
+      this.checkText(); // The answer also says where the settings save downloads.
     },
     async openFolder({ url: link, task, values }) {
       await this.open();
@@ -192,6 +201,7 @@ export default {
     close() {
       this.pendingSubmit = null;
       this.shown = false;
+      this.folderOptions = null;
       this.clearResult();
       this.previousFocus?.focus?.();
     },
@@ -202,6 +212,7 @@ export default {
       if (this.shown) this.$emit("check", { request: this.request, text: this.text });
     },
     async showCheck(message) {
+      this.defaults = message.defaults;
       if (message.request !== this.request) return;
       this.check = message;
       await this.$nextTick();
@@ -228,6 +239,8 @@ export default {
         if (!draft) return;
         this.text = draft.text || "";
         this.values = { ...DEFAULTS, ...draft.values, headers: this.values.headers };
+        const isChanged = (name) => (this.values[name] ?? "") !== (DEFAULTS[name] ?? "");
+        this.moreOptions ||= Object.keys(this.values).some((name) => !ALWAYS_VISIBLE.includes(name) && isChanged(name));
       } catch {
         // As above.
       }
@@ -238,6 +251,7 @@ export default {
       this.check = null;
       this.declared = null;
       this.values = { ...DEFAULTS };
+      this.moreOptions = false;
       this.key = newKey();
       this.saveDraft();
     },
@@ -310,11 +324,18 @@ export default {
       } else if (this.isFolder && this.folderStatus === "unlisted") this.$refs.folder.list();
       else if (!this.isFolder || this.canSubmit) this.send(force);
     },
+    // The files are on an offline node, which the download must not wait for.
+    downloadAgain() {
+      const chosen = Object.values(state.nodes).find((node) => node.name === nodeName(this.values.deliver_to));
+      if (!chosen || chosen.status === "offline") this.values.deliver_to = state.summary.node.id;
+      this.values.node = "";
+      this.send(!this.isGroup);
+    },
     send(force) {
       this.busy = true;
       this.clearResult();
-      const values = { ...this.values, [this.isGroup ? "checksum" : "name"]: "" }; // that field is hidden
-      if (!this.offersFileName) values.out = "";
+      const values = { ...this.values };
+      for (const name of ["name", "out", "checksum"]) if (!this.offered[name]) values[name] = "";
       if (values.not_before) values.not_before = new Date(values.not_before).toISOString();
       if (force) this.key = newKey();
       this.$emit("submit", {
@@ -379,44 +400,37 @@ export default {
     <header><h2>{{ t('add.title') }}</h2><button type="button" class="ac-icon-button" :aria-label="t('close')" @click="close"><Icon name="x"/></button></header>
     <div class="ac-dialog-body">
       <label class="ac-field"><span>{{ t('add.links') }}</span>
-        <textarea ref="text" v-model="text" name="text" :aria-invalid="field === 'text' ? 'true' : null" :rows="isFolder ? 2 : 6" @input="entered = true" class="ac-mono" spellcheck="false" autocomplete="off" autocapitalize="off" :placeholder="t('add.placeholder')" aria-describedby="ac-add-count"></textarea></label>
+        <textarea ref="text" v-model="text" name="text" :aria-invalid="field === 'text' ? 'true' : null" :rows="isFolder ? 2 : 4" @input="entered = true" class="ac-mono" spellcheck="false" autocomplete="off" autocapitalize="off" :placeholder="t('add.placeholder')" aria-describedby="ac-add-count"></textarea></label>
       <div v-show="!isFolder" id="ac-add-count" class="ac-add-count" aria-live="polite">
         <template v-if="check && text.trim()"><span v-if="check.links" class="ac-pill ac-tone-ok">{{ t('add.n_links', {n: check.links}) }}</span>
           <span v-if="check.magnets" class="ac-pill ac-tone-seeding">{{ t('add.n_magnets', {n: check.magnets}) }}</span>
           <span v-if="check.invalid" class="ac-pill ac-tone-error">{{ t('add.n_invalid', {n: check.invalid}) }}</span></template>
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
       <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="w in check.lines" :key="w.line"><span class="ac-num">{{ w.line }}</span><bdi class="ac-mono ac-truncate" :title="w.text">{{ w.text }}</bdi><small>{{ w.reason }}</small></li></ul>
-      <label v-if="link && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
-      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="!declaration && !link.is_folder" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" @file="isFolder = false" @leave="close"/>
-      <label v-if="offersFileChoice" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
+      <label v-if="link?.may_be_folder && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
+      <FolderPreview v-if="isFolder" ref="folder" :key="link.url" :link="link" :values="values" :detect="!declaration && !link.is_folder" :automatic="entered || !!declaration" @preview="$emit('preview', $event)" @status="folderStatus = $event" :options-element="folderOptions" @failed="moreOptions = true" @file="isFolder = false" @leave="close"/>
+      <label v-if="linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
       <label v-if="!isGroup" class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
       <ul v-if="files.length" class="ac-add-files"><li v-for="(f, i) in files" :key="i"><Icon :name="f.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ f.name }}</bdi><small v-if="f.error" class="ac-danger">{{ f.error }}</small><small v-else class="ac-faint">{{ f.token ? (f.size ? size(isPartial(f) ? wantedSize(f) : f.size) : t('kind.' + f.kind)) : t('add.uploading') }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: f.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
         <details v-if="f.files.length"><summary>{{ t('add.torrent_files', {wanted: f.wanted.length, n: f.files.length}) }}</summary>
           <FileChoice :files="f.files" v-model="f.wanted"/></details></li></ul>
-      <label v-if="offersFileName" class="ac-field"><span>{{ t('add.file_name') }}</span><input v-model="values.out" name="out" :aria-invalid="field === 'out' ? 'true' : null" :placeholder="t('add.file_name_default')" autocomplete="off" autocapitalize="off" spellcheck="false"></label>
-      <label v-if="offersName" class="ac-field"><span>{{ t('add.group_name') }}</span><input v-model="values.name" name="name" :aria-invalid="field === 'name' ? 'true' : null" autocomplete="off" spellcheck="false"><small>{{ t(isFolder ? 'folder.name_help' : 'add.group_name_help') }}</small></label>
-      <DeliveryFields v-if="isGroup" v-bind="{values, field, nodes}"/>
-      <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.node') }}</span><select v-model="values.node" name="node" :aria-invalid="field === 'node' ? 'true' : null"><option value="">{{ t('add.any_node') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select></label>
-        <label class="ac-field"><span>{{ t('task.priority') }}</span><select v-model="values.priority" name="priority"><option v-for="p in priorities" :key="p" :value="p">{{ t('priority.' + p) }}</option></select></label></div>
+      <div class="ac-field-pair"><label class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values.deliver_to" :empty-label="defaultTarget" :aria-invalid="field === 'deliver_to' ? 'true' : null"/></label>
+        <label class="ac-field"><span>{{ t('add.dir') }}</span><input v-model="values.dir" name="dir" :aria-invalid="field === 'dir' ? 'true' : null" :placeholder="t('task.folder_top')" autocomplete="off" spellcheck="false"></label></div>
       <button type="button" class="ac-add-more-options" :aria-expanded="moreOptions ? 'true' : 'false'" @click="moreOptions = !moreOptions"><Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'"/>{{ t('add.more_options') }}</button>
-      <template v-if="moreOptions">
-        <DeliveryFields v-if="!isGroup" v-bind="{values, field, nodes}"/>
-        <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.tags') }}</span><input v-model="values.tags" name="tags" :aria-invalid="field === 'tags' ? 'true' : null" placeholder="gpu=yes" autocomplete="off" spellcheck="false"><small>{{ t('add.tags_help') }}</small></label>
-          <label class="ac-field"><span>{{ t('add.prefer') }}</span><input v-model="values.prefer_tags" name="prefer_tags" :aria-invalid="field === 'prefer_tags' ? 'true' : null" placeholder="disk=ssd" autocomplete="off" spellcheck="false"><small>{{ t('add.prefer_help') }}</small></label></div>
-        <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.dir') }}</span><input v-model="values.dir" name="dir" :aria-invalid="field === 'dir' ? 'true' : null" placeholder="isos/debian" autocomplete="off" spellcheck="false"><small>{{ t('add.dir_help') }}</small></label>
-          <label class="ac-field"><span>{{ t('add.not_before') }}</span><input v-model="values.not_before" name="not_before" :aria-invalid="field === 'not_before' ? 'true' : null" type="datetime-local"><small>{{ t('add.not_before_help') }}</small></label></div>
-        <div class="ac-field-pair"><label v-for="name in limits" :key="name" class="ac-field"><span>{{ t('option.' + name) }}</span><input v-model="values[name]" :name="name" :aria-invalid="field === name ? 'true' : null" autocomplete="off"><small>{{ t('option.' + name + '.help') }}</small></label></div>
-        <label v-if="!isGroup" class="ac-field"><span>{{ t('add.checksum') }}</span><input v-model="values.checksum" name="checksum" :aria-invalid="field === 'checksum' ? 'true' : null" placeholder="sha-256=…" class="ac-mono" autocomplete="off" spellcheck="false"><small>{{ t('add.checksum_help') }}</small></label>
-        <label class="ac-field"><span>{{ t('add.headers') }}</span><textarea v-model="values.headers" name="headers" :aria-invalid="field === 'headers' ? 'true' : null" rows="2" class="ac-mono" placeholder="Cookie: …" autocomplete="off" spellcheck="false"></textarea><small>{{ t('add.headers_help') }}</small></label>
-        <label class="ac-field"><span>{{ t('task.trust.hosts') }}</span><input v-model="values.trusted_hosts" name="options.trusted-hosts" :aria-invalid="field === 'options.trusted-hosts' ? 'true' : null" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('add.trusted_hosts_help') }}</small></label>
-      </template>
+      <div v-show="moreOptions" class="ac-add-options">
+        <div ref="folderOptions" class="ac-folder-options"></div>
+        <MoreOptions :values="values" :offered="offered" :limits="limits" :field="field" :is-folder="isFolder"/>
+        <label v-if="link && !link.may_be_folder && !link.is_folder" class="ac-check"><input type="checkbox" v-model="isFolder" name="is_folder"><span>{{ t('folder.declare') }}</span></label>
+        <label v-if="!isGroup && !linksTorrent" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_if_torrent') }}</span></label>
+        <label class="ac-check"><input type="checkbox" v-model="values.paused" name="paused"><span>{{ t('add.paused') }}</span></label>
+      </div>
       <span v-if="rejected.length && added" class="ac-pill ac-tone-ok ac-add-added"><Icon name="check"/>{{ t('add.done', {n: added}) }}</span>
       <div v-if="rejected.length" ref="rejected" class="ac-add-rejected" role="alert"><b>{{ t('add.rejected', {n: rejected.length + unlisted}) }}</b>
         <ul><li v-for="(row, i) in rejected" :key="i"><bdi class="ac-mono ac-truncate" :title="row.text">{{ row.text }}</bdi><small>{{ row.reason }} <a v-if="row.task" :href="url('/downloads/' + row.task)" @click="close">{{ t('add.show_existing') }}</a></small></li></ul>
-        <button v-if="hasDuplicates" type="button" class="ac-button" :disabled="busy" @click="submit(true)"><Icon name="copy"/>{{ t('add.anyway') }}</button></div>
+        <button v-if="hasUnreachable" type="button" class="ac-button" :disabled="busy" @click="downloadAgain"><Icon name="rotate-ccw"/>{{ t('task.do.redownload') }}</button>
+        <button v-else-if="hasDuplicates" type="button" class="ac-button" :disabled="busy" @click="submit(true)"><Icon name="copy"/>{{ t('add.anyway') }}</button></div>
     </div>
     <footer><p v-if="error" class="ac-form-error ac-add-error" role="alert"><Icon name="circle-alert"/><span>{{ error }}</span></p>
-      <label class="ac-check"><input type="checkbox" v-model="values.paused" name="paused"><span>{{ t('add.paused') }}</span></label>
       <button type="button" class="ac-button ac-subtle" @click="close">{{ t('cancel') }}</button>
       <button v-if="lacksSpace" type="button" class="ac-button" @click="submit(true)">{{ t('add.anyway') }}</button>
       <button type="submit" class="ac-button ac-primary" :disabled="busy || !canSubmit"><Icon name="download"/>{{ submitLabel }}</button></footer>

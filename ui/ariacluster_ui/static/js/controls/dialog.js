@@ -1,12 +1,13 @@
 // A modal dialog. The browser keeps the focus inside; Escape cancels. On a phone it slides in from below.
 // Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link, copy,
-// changes, button.
+// changes, button, save_to. A field with `needs` is shown only while the field of that name has a value.
 import { Icon, copyText, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/file_picker.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
+import { SaveTo } from "ariacluster/controls/save_to.js";
 
 export default {
-  components: { FileChoice, GroupChanges, Icon },
+  components: { FileChoice, GroupChanges, Icon, SaveTo },
   props: {
     heading: String,
     text: String,
@@ -27,6 +28,7 @@ export default {
     };
   },
   computed: {
+    shownFields: ({ fields, values }) => fields.filter((field) => !field.needs || values[field.needs]),
     paragraphs() {
       return this.text ? this.text.split("\n") : [];
     },
@@ -65,7 +67,7 @@ export default {
     <div class="ac-dialog-body" :class="fields.length > 4 && 'ac-two-columns'">
       <p v-for="paragraph in paragraphs">{{ paragraph }}</p>
       <p v-for="warning in warnings" :key="warning" class="ac-warning">{{ warning }}</p>
-      <template v-for="f in fields" :key="f.name">
+      <template v-for="f in shownFields" :key="f.name">
         <fieldset v-if="f.type === 'radio'" class="ac-choices"><legend>{{ f.label }}</legend>
           <label v-for="o in f.options" :key="o.value" :class="['ac-choice', values[f.name] === o.value && 'ac-selected']">
             <input type="radio" :name="f.name" :value="o.value" v-model="values[f.name]"><span><b>{{ o.label }}</b><small v-if="o.help">{{ o.help }}</small></span></label>
@@ -80,7 +82,8 @@ export default {
         <GroupChanges v-else-if="f.type === 'changes'" :rows="f.rows"/>
         <FileChoice v-else-if="f.type === 'files'" :files="f.files" v-model="values[f.name]"/>
         <label v-else-if="f.type === 'select'" class="ac-field"><span>{{ f.label }}</span>
-          <select :name="f.name" v-model="values[f.name]"><option v-for="[value, label] in f.options" :key="value" :value="value">{{ label }}</option></select></label>
+          <select :name="f.name" v-model="values[f.name]"><option v-for="[value, label] in f.options" :key="value" :value="value">{{ label }}</option></select><small v-if="f.help">{{ f.help }}</small></label>
+        <label v-else-if="f.type === 'save_to'" class="ac-field"><span>{{ t('save_to.label') }}</span><SaveTo v-model="values[f.name]" :empty-label="f.empty" :nodes-only="f.nodes_only"/></label>
         <label v-else class="ac-field"><span>{{ f.label }}</span>
           <input :type="f.type" :name="f.name" v-model="values[f.name]" :placeholder="f.placeholder" :aria-invalid="errorField === f.name ? 'true' : null" autocomplete="off" spellcheck="false">
           <small v-if="f.help">{{ f.help }}</small></label>

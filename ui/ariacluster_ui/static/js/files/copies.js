@@ -27,17 +27,22 @@ const isReadable = (copy) => copy.intact && isOnline(copy);
 
 export const isLost = (task) => task.actions.includes("redownload");
 
-export const pathOf = (task) => task.copies.find(isReadable)?.path || "";
-
 // The URL of the file, or of a zip archive if there are several. Empty if no node can send them.
 export const downloadUrl = ({ id, copies, group, file_count: count }) =>
   count && copies.some(isReadable) ? fileUrl(id, count === 1 && !group ? 1 : 0) : "";
 
-// Empty unless all nodes that have the files are offline.
-export function awayText({ copies }) {
-  const locations = copies.filter((copy) => copy.intact);
-  if (!locations.length || locations.some(isOnline)) return "";
-  const [{ node }] = locations;
+// The URL that opens a single finished file in the browser. Empty if a browser can't show it.
+export function viewUrl(task) {
+  const path = task.file_count === 1 && !task.group && task.copies.find(isReadable)?.path;
+  return path && isViewable(path) ? `${downloadUrl(task)}?inline=true` : "";
+}
+
+// Whether all nodes that have the files are offline.
+export const isAway = ({ copies }) => copies.some((copy) => copy.intact) && !copies.some(isReadable);
+
+export function awayText(task) {
+  if (!isAway(task)) return "";
+  const { node } = task.copies.find((copy) => copy.intact);
   const seen = state.nodeStats[node]?.seen;
   const since = seen ? ` ${t("files.seen", { time: format.age(state.now - seen) })}` : "";
   return t("files.away_until", { node: nodeName(node), status: absenceOf(node) }) + since;

@@ -29,7 +29,8 @@ export const TaskToolbar = {
     search: () => queryParams().get("q") || "",
     counts() {
       const { tasks_by_status: byStatus, needs_attention: attention, tasks_total: total = 0 } = state.summary;
-      const counts = { ...byStatus, attention };
+      const lost = state.summary.attention_by_kind?.lost || 0;
+      const counts = { ...byStatus, attention, intact: byStatus?.completed - lost };
       const count = ([tab, statuses]) => [
         tab,
         tab === "all" ? total : statuses.reduce((sum, status) => sum + (counts[status] || 0), 0),

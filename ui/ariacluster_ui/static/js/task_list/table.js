@@ -14,8 +14,7 @@ import {
   url,
 } from "ariacluster";
 import { ContextMenu } from "ariacluster/controls/context_menu.js";
-import { copyAndConfirm } from "ariacluster/controls/copyable.js";
-import { downloadUrl, pathOf } from "ariacluster/files/copies.js";
+import { downloadUrl, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
 import { ColumnHeaders } from "ariacluster/task_list/header_row.js";
 import { keyboardControl } from "ariacluster/task_list/keyboard_shortcuts.js";
@@ -25,7 +24,7 @@ import { listAppearance } from "ariacluster/task_list/view_menu.js";
 
 const VIEW_PARAMS = ["show", "q", "node", "tag", "sort", "page"];
 const DESCENDING_FIRST = ["progress", "speed", "updated", "size"]; // columns where the first click puts the largest on top
-const FINISHED_TABS = ["paused", "completed", "failed", "canceled"];
+const FINISHED_TABS = ["attention", "paused", "completed", "failed", "canceled"];
 const GROUP_NAMES = new Map([
   ["node", (task) => nodeName(task.node) || t("tasks.no_node")],
   ["tag", (task) => task.tags.join(", ") || t("tasks.no_tag")],
@@ -33,15 +32,24 @@ const GROUP_NAMES = new Map([
 // The browser runs these by itself, for the downloads whose files it can get.
 const FILE_ACTIONS = {
   download: { icon: "download", run: (tasks) => saveFiles(...tasks.map(downloadUrl)) },
-  copy_path: { icon: "clipboard-paste", run: (tasks) => copyAndConfirm(tasks.map(pathOf).join("\n")) },
+  open: { icon: "eye", run: ([task]) => window.open(viewUrl(task), "_blank", "noopener") },
 };
-const PHONE_ACTIONS = 2; // in the bar, besides the one that removes; the menu has all
+const MAX_MENU_ITEMS = 7;
+// A menu that is too long loses these, in this order. The page of a download has them all.
+const RARE_ACTIONS = ["verify", "edit_schedule", "move", "relink", "log_in", "edit", "share", "sync", "cancel", "open"];
+const PHONE_ACTIONS = 2; // in the bar, besides the one that removes; the menu has the others
 const MAX_TAGS = 200;
 const KEEP_ORDER_MS = 4000; // rows keep their places this long after the pointer was over the list
 const LONG_PRESS_MS = 500;
 const LONG_PRESS_PIXELS = 8; // a finger that moves further scrolls
 
 const removePreview = () => document.querySelector(".ac-preview")?.remove(); // see pages/task_list.py
+
+function shortened(items) {
+  const rare = RARE_ACTIONS.filter((id) => items.some((item) => item.id === id));
+  const dropped = rare.slice(0, Math.max(0, items.length - MAX_MENU_ITEMS));
+  return items.filter((item) => !dropped.includes(item.id));
+}
 
 export default {
   mixins: [keyboardControl],
@@ -142,27 +150,22 @@ export default {
     },
     bulkItems() {
       const hasFiles = !this.allMatching && this.withFiles([...this.selected]).length > 0;
-      return this.itemsOf(this.bulkActions, hasFiles);
+      return this.itemsOf(this.bulkActions, hasFiles ? ["download"] : []);
     },
     barItems() {
-      const items = this.bulkItems.filter(({ id }) => id !== "copy_path");
+      const items = this.bulkItems;
       if (!state.phone) return items;
       const first = items.filter((item) => !item.danger).slice(0, PHONE_ACTIONS);
       return [...first, ...items.filter((item) => item.danger).slice(0, 1)];
     },
     menuItems() {
-      const { task, bulk } = this.menu;
-      if (bulk) return this.bulkItems;
-      const items = this.itemsOf(task.actions, !!downloadUrl(task));
-      if (task.node)
-        items.push({
-          id: "node",
-          icon: "filter",
-          text: t("tasks.only_node", { node: nodeName(task.node) }),
-          separator: true,
-        });
-      return [{ id: "open", icon: "arrow-right", text: t("tasks.open"), key: "↵" }, ...items];
+      const { task, bulk, besideBar } = this.menu;
+      if (bulk) return shortened(this.bulkItems.filter((item) => !(besideBar && this.barItems.includes(item))));
+      const fileActions = [downloadUrl(task) && "download", viewUrl(task) && "open"].filter(Boolean);
+      return shortened(this.itemsOf(task.actions, fileActions));
     },
+    // A retry doesn't help these.
+    withoutTarget: ({ rows }) => rows.filter((task) => task.attention === "no_target").map((task) => task.id),
   },
   watch: {
     // A class, because `body:has()` would make the browser search the page after every change.
@@ -193,9 +196,9 @@ export default {
         task.actions.includes(action),
       );
     },
-    itemsOf(actions, hasFiles) {
+    itemsOf(actions, fileActions) {
       const shortcuts = { pause: "P", resume: "P", remove: t("key.delete") };
-      const forFiles = Object.entries(FILE_ACTIONS).map(([id, { icon }]) => ({ id, icon, text: t(`files.${id}`) }));
+      const forFiles = fileActions.map((id) => ({ id, icon: FILE_ACTIONS[id].icon, text: t(`files.${id}`) }));
       const items = actions.map((id) => ({
         id,
         icon: this.actions[id].icon,
@@ -204,7 +207,7 @@ export default {
         danger: id === "remove" || id === "delete",
         separator: id === "remove",
       }));
-      return hasFiles ? [...forFiles, ...items] : items;
+      return [...forFiles, ...items];
     },
     withFiles(ids) {
       return this.rows.filter((task) => ids.includes(task.id) && downloadUrl(task));
@@ -348,7 +351,7 @@ export default {
       if (delayed) this.leaveRows(ids);
       const result = delayed
         ? { removed: true }
-        : { fields: { status, speed: 0, reason: "", attention: false, actions: this.allowed[status] } };
+        : { fields: { status, speed: 0, reason: "", attention: null, actions: this.allowed[status] } };
       // A download that has its files may keep its status: a retry can be about one of its copies.
       const changes = (task) => task.actions.includes(action) && (delayed || !task.file_count);
       const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
@@ -397,7 +400,7 @@ export default {
     },
     openBulkMenu(event) {
       const { right: x, top: y } = event.currentTarget.getBoundingClientRect();
-      this.menu = { bulk: true, x, y, key: "bulk" };
+      this.menu = { bulk: true, besideBar: true, x, y, key: "bulk" };
     },
     // Not all phone browsers send a contextmenu event after a long press.
     onPointerDown(task, event) {
@@ -427,30 +430,28 @@ export default {
     onMenuItem(id) {
       const { task, bulk } = this.menu;
       this.menu = null;
-      if (id === "open") navigate(`/downloads/${task.id}`);
-      else if (id === "node") this.changeView({ node: nodeName(task.node) });
-      else this.run(id, bulk ? null : [task.id]);
+      this.run(id, bulk ? null : [task.id]);
     },
   },
   template: `
 <div :class="['ac-tasks', finished && 'ac-hide-speed']" v-bind="appearance">
   <TaskToolbar :tabs="tabs" :show="show" :sort="sort" :node="node" :tag="tag" :known-tags="knownTags" @change="changeView" @sort="sortBy"/>
   <p v-if="tag" class="ac-active-filter"><span class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi><button type="button" class="ac-remove-tag" :aria-label="t('tasks.clear_tag')" @click="changeView({tag: null})"><Icon name="x"/></button></span></p>
-  <p v-if="show === 'attention' && rows.length" class="ac-attention"><span class="ac-muted">{{ t('tasks.attention.text') }}</span><button type="button" class="ac-button" @click="retryAll"><Icon name="rotate-ccw"/>{{ t('tasks.attention.retry') }}</button></p>
+  <p v-if="show === 'attention' && rows.length" class="ac-attention"><span class="ac-muted">{{ t('tasks.attention.text') }}</span><button v-if="withoutTarget.length" type="button" class="ac-button" @click="run('save_to', withoutTarget)"><Icon name="hard-drive"/>{{ t('tasks.attention.save_to', {n: withoutTarget.length}) }}</button><button type="button" class="ac-button ac-primary" @click="retryAll"><Icon name="rotate-ccw"/>{{ t('tasks.attention.retry') }}</button></p>
   <div class="ac-card ac-task-card"><div :class="['ac-task-table', selectedCount && 'ac-selecting']" role="table" :aria-label="t('nav.tasks')" :aria-busy="loading ? 'true' : 'false'" :aria-rowcount="total + 1" @pointermove="onPointerMove" @pointerup="onPointerMove" @pointercancel="onPointerMove" @click.capture="ignoreClickAfterLongPress">
     <div class="ac-tr ac-th" role="row">
       <span role="columnheader" class="ac-td-check"><input type="checkbox" :checked="allMatching || pageSelected" :indeterminate.prop="!allMatching && !pageSelected && selectedCount > 0" :disabled="!rows.length" :aria-label="t('tasks.select_page')" @change="togglePage"></span>
       <ColumnHeaders :sort="sort" :finished="finished" @sort="sortByColumn"/>
       <span role="columnheader" class="ac-td-actions"><span class="ac-visually-hidden">{{ t('tasks.col.actions') }}</span></span>
     </div>
-    <template v-for="(task, i) in rows" :key="task.id" v-memo="[task, task.status, headings[i], allMatching || selected.has(task.id), task.id === current, minute]">
+    <template v-for="(task, i) in rows" :key="task.id" v-memo="[task, task.status, headings[i], allMatching || selected.has(task.id), task.id === current, minute, finished]">
     <div v-if="headings[i]" class="ac-group" role="row"><bdi role="rowheader">{{ headings[i] }}</bdi></div>
-    <TaskRow :task="task" :icon="iconOf(task)" :selected="allMatching || selected.has(task.id)" :current="task.id === current" :minute="minute" :action="mainAction(task)" :action-icon="actions[mainAction(task)]?.icon"
+    <TaskRow :task="task" :icon="iconOf(task)" :selected="allMatching || selected.has(task.id)" :current="task.id === current" :minute="minute" :shows-age="finished" :action="mainAction(task)" :action-icon="actions[mainAction(task)]?.icon"
       @select="select(task.id, $event)" @action="run($event, [task.id])" @tag="changeView({tag: $event})" @menu="openMenuBelow(task, $event)" @click="onClick(task, $event)" @contextmenu="onContextMenu(task, $event)" @pointerdown="onPointerDown(task, $event)" @focusin="current = task.id"/></template>
   </div>
   <div v-if="error" class="ac-empty" role="alert"><Icon name="circle-alert"/><b>{{ t('tasks.load_failed') }}</b><p>{{ error }}</p><div class="ac-empty-actions"><button type="button" class="ac-button" @click="requestView">{{ t('tasks.try_again') }}</button><button v-if="filtered" type="button" class="ac-button ac-subtle" @click="clearFilter">{{ t('filter.clear') }}</button></div></div>
   <div v-else-if="loaded && !rows.length && filtered" class="ac-empty"><Icon name="search"/><b>{{ search ? t('tasks.no_match_for', {q: search}) : t('tasks.no_match') }}</b><p>{{ t('tasks.no_match_text') }}</p><button type="button" class="ac-button" @click="clearFilter">{{ t('filter.clear') }}</button></div>
-  <div v-else-if="loaded && !rows.length && state.summary.tasks_total" class="ac-empty"><Icon :name="icons[tabs[show][0]]?.[0] || 'inbox'"/><b>{{ t('tasks.none.' + show) }}</b><p>{{ t('tasks.none.' + show + '.text') }}</p></div>
+  <div v-else-if="loaded && !rows.length && state.summary.tasks_total" class="ac-empty"><Icon :name="(icons[show] || icons[tabs[show][0]])?.[0] || 'inbox'"/><b>{{ t('tasks.none.' + show) }}</b><p>{{ t('tasks.none.' + show + '.text') }}</p></div>
   <div v-else-if="loaded && !rows.length" class="ac-empty"><Icon name="download"/><b>{{ t('fastest.empty') }}</b><p>{{ t('fastest.empty_text') }}</p><code class="ac-code">{{ t('fastest.command') }}</code></div>
   <div v-else-if="!loaded" class="ac-list-skeleton"><i v-for="n in 12" :key="n"></i></div>
   <nav v-if="rows.length" class="ac-pager" :aria-label="t('tasks.pages')"><span class="ac-muted ac-num">{{ t('tasks.range', {from: first + 1, to: first + rows.length, n: total}) }}</span>

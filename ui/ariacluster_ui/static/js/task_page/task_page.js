@@ -13,10 +13,12 @@ import {
   translate,
   url,
 } from "ariacluster";
+import { EventText, foldEvents } from "ariacluster/activity/outcomes.js";
 import { copyAndConfirm } from "ariacluster/controls/copyable.js";
-import { CopiesCard, awayText, downloadUrl } from "ariacluster/files/copies.js";
+import { targetName } from "ariacluster/controls/save_to.js";
+import { CopiesCard, awayText, downloadUrl, isLost, isViewable, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
-import { groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
+import { deliveryText, groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
 import { FileRow } from "ariacluster/task_page/file_row.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
@@ -25,6 +27,8 @@ import { NodeShares } from "ariacluster/task_page/node_shares.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
 const VISIBLE_ACTIONS = 2; // the others are in the menu
+// The main action of a finished download is to get its files. Only these get a button beside that.
+const BESIDE_DOWNLOAD = ["keep_here", "retry", "cancel_copies", "sync", "resume_seeding", "stop_seeding"];
 const VISIBLE_ROWS = 12; // of files and links, until the user wants to see all
 const SEARCH_DELAY_MS = 250;
 const SPEED_POINTS = 120;
@@ -45,6 +49,7 @@ function syncFacts({ sync, status }) {
 export default {
   components: {
     CopiesCard,
+    EventText,
     FileRow,
     FirstFileChoice,
     GroupChanges,
@@ -83,7 +88,8 @@ export default {
         this.torrent = row.running && isTorrent ? row : null;
       }),
       onMessage("task_history", ({ rows }) => {
-        this.history = rows;
+        // Without `task`, only repeats are folded, and the steps before the result stay.
+        this.history = foldEvents(rows.map((row) => ({ ...row, task: null })));
       }),
       onMessage("task_removed", () => {
         this.removed = true;
@@ -128,21 +134,18 @@ export default {
     },
     visibleActions() {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
-      // The main action of a completed download is to get its files.
-      return this.task.status === "completed"
-        ? first.filter((id) => ["retry", "cancel_copies", "sync", "resume_seeding", "stop_seeding"].includes(id))
-        : first;
+      const isFinished = ["completed", "delivering"].includes(this.task.status);
+      return isFinished ? first.filter((id) => BESIDE_DOWNLOAD.includes(id)) : first;
     },
     menu() {
-      const items = this.otherActions.slice(this.visibleActions.length).map((id) => ({
+      const actions = this.otherActions.filter((id) => !this.visibleActions.includes(id));
+      return actions.map((id) => ({
         id,
         text: t(`task.do.${id}`),
         icon: this.icons[id],
         danger: id === "remove" || id === "delete",
         separator: id === "remove",
       }));
-      if (!this.task.links.length) return items;
-      return [{ id: "copy_link", text: t("task.do.copy_link"), icon: "copy" }, ...items];
     },
     pill: ({ task }) => statusPill(task, task.icon, task.tone),
     // Leave out the name of the node, because it is shown above the reason.
@@ -153,7 +156,7 @@ export default {
     },
     sizeText() {
       const { done, total, status } = this.task;
-      if (status === "completed") return format.size(total);
+      if (status === "completed" || this.task.delivery?.waits) return format.size(total);
       return total ? `${format.size(done)} ${t("of", { size: totalSize(this.task) })}` : format.size(done);
     },
     timeLeft() {
@@ -162,10 +165,6 @@ export default {
     facts() {
       const task = this.task;
       const facts = [
-        { name: t("task.id"), text: task.id, mono: true },
-        { name: t("task.kind"), text: t(`kind.${task.kind}`) },
-        { name: t("task.priority"), text: t(`priority.${task.priority}`) },
-        { name: t("task.edit.attempts"), text: task.max_attempts },
         { name: t("task.folder"), text: task.dir || t("task.folder_top"), mono: !!task.dir },
         {
           name: t("task.added"),
@@ -174,19 +173,18 @@ export default {
         },
         { name: t("task.changed"), text: format.ago(state.now - task.updated) },
       ];
-      if (task.keepers.length) facts.push({ name: t("folder.keepers"), text: task.keepers.join(", ") });
+      const targets = task.deliver_to ? [targetName(task.deliver_to)] : task.keepers;
+      if (targets.length) facts.unshift({ name: t("save_to.label"), text: targets.join(", ") });
       if (task.source?.revision) facts.push({ name: t("folder.revision"), text: task.source.revision, mono: true });
-      for (const name of ["include", "exclude"].filter((one) => task.source?.[one].length))
+      for (const name of ["include", "exclude"].filter((kind) => task.source?.[kind].length))
         facts.push({ name: t(`folder.patterns.${name}`), text: task.source[name].join(", "), mono: true });
       if (task.cache_problem) facts.push({ name: t("hf_cache.title"), text: translate(task.cache_problem) });
       if (task.sync) facts.push(...syncFacts(task));
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.unsynced)
         facts.push({ name: t("topology.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });
-      if (task.only_node) facts.push({ name: t("task.pinned"), text: nodeName(task.only_node) });
-      const named = (value) => (value === "all" ? t("task.delivery.all") : nodeName(value));
-      if (task.deliver_to) facts.push({ name: t("task.deliver_to"), text: named(task.deliver_to) });
-      if (task.wanted_copies) facts.push({ name: t("add.copies"), text: named(task.wanted_copies) });
+      if (task.only_node) facts.push({ name: t("task.pinned"), text: task.only_node });
+      if (task.wanted_copies) facts.push({ name: t("add.copies"), text: targetName(String(task.wanted_copies)) });
       if (task.not_before > state.now)
         facts.push({ name: t("task.not_before"), text: format.dateTime(task.not_before) });
       if (task.checksum) facts.push({ name: t("task.checksum"), text: task.checksum, mono: true });
@@ -195,8 +193,15 @@ export default {
       for (const text of new Set(secrets)) facts.push({ name: t("task.secret"), text });
       if (task.trusted_hosts) facts.push({ name: t("task.trust.hosts"), text: task.trusted_hosts });
       for (const option of task.options) facts.push({ name: t("task.option"), text: option.join("="), mono: true });
-      return facts;
+      return [...facts, { name: t("task.id"), text: task.id, mono: true }];
     },
+    // A single file can be played while it downloads.
+    viewLink({ task, live }) {
+      if (!live?.running || live.file_count !== 1) return viewUrl(task);
+      const [path, length] = live.files[0] || [];
+      return length && isViewable(path) ? `${fileUrl(task.id, 1)}?inline=true` : "";
+    },
+    listsFiles: ({ task, isFiltered, fileCount }) => !task.file_choice && !task.group && (isFiltered || fileCount > 1),
     fileLink() {
       return downloadUrl(this.task);
     },
@@ -219,8 +224,6 @@ export default {
         length,
         percent: length ? Math.min(100, (100 * done) / length) : 0,
         selected,
-        // A single file can be played while it downloads.
-        link: this.live.running && this.live.file_count === 1 && length && fileUrl(this.task.id, 1),
       }));
     },
     fileCount() {
@@ -241,7 +244,6 @@ export default {
     t,
     translate,
     url,
-    splitAround: format.splitAround,
     count: format.count,
     size: format.size,
     percent: format.percent,
@@ -249,13 +251,14 @@ export default {
     duration: format.duration,
     dateTime: format.dateTime,
     age: (at) => format.age(Math.max(0, state.now - at)),
+    deliveryText,
     groupProgress,
+    isLost,
     saveFiles,
     nodeName,
     isSafe: (link) => SAFE_LINK.test(link),
     run(action) {
-      if (action === "copy_link") this.copy(this.task.links.join("\n"));
-      else this.$emit("action", { action });
+      this.$emit("action", { action });
     },
     copy: copyAndConfirm,
   },
@@ -270,12 +273,15 @@ export default {
         <span v-if="task.priority !== 'normal'" class="ac-tag"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span>
         <span v-for="tag in task.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
       <span class="ac-task-actions">
-        <a v-if="fileLink && task.status !== 'delivering'" class="ac-button ac-primary" download :href="fileLink" @click.prevent="saveFiles(fileLink)"><Icon name="download"/>{{ t(task.group || task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
+        <a v-if="fileLink" class="ac-button ac-primary" download :href="fileLink" @click.prevent="saveFiles(fileLink)"><Icon name="download"/>{{ t(task.group || task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
+        <button v-else-if="away" type="button" class="ac-button" disabled><Icon name="download"/>{{ t('files.download') }}</button>
+        <a v-if="viewLink" class="ac-button" target="_blank" :href="viewLink"><Icon name="eye"/>{{ t('files.open') }}</a>
         <button v-for="action in visibleActions" :key="action" type="button" :class="['ac-button', ['remove', 'delete'].includes(action) && 'ac-danger']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button>
-        <Menu :items="menu" :label="t('task.menu')" @pick="run"/></span>
+        <Menu v-if="menu.length" :items="menu" :label="t('task.menu')" @pick="run"/></span>
     </div>
     <div class="ac-task-status">
-      <b v-if="task.total || task.group || task.status === 'completed'" class="ac-task-percent ac-num">{{ percent(task.percent) }}</b><b v-else class="ac-task-percent ac-unknown">{{ t('task.unknown_size') }}</b>
+      <b v-if="task.delivery" class="ac-task-percent ac-in-words">{{ deliveryText(task) }}</b><b v-else-if="isLost(task)" class="ac-task-percent ac-in-words">{{ t('task.lost') }}</b>
+      <b v-else-if="task.total || task.group || task.status === 'completed'" class="ac-task-percent ac-num">{{ percent(task.percent) }}</b><b v-else class="ac-task-percent ac-in-words">{{ t('task.unknown_size') }}</b>
       <span v-if="task.total || task.done" class="ac-muted ac-num">{{ sizeText }}</span>
       <span v-if="task.group" class="ac-tag ac-num"><Icon name="folder"/>{{ groupProgress(task) }}</span>
       <span class="ac-task-speed"><template v-if="task.speed >= 1"><b class="ac-num">{{ speed(task.speed) }}</b><small v-if="timeLeft !== '—'">{{ t('task.left', {time: timeLeft}) }}</small></template><small v-else-if="task.status === 'downloading' && !task.file_choice && !task.group">{{ t('task.stalled') }}</small>
@@ -284,8 +290,7 @@ export default {
     <div :class="'ac-bar ac-tone-' + (task.status === 'downloading' ? 'accent' : pill.tone)" role="progressbar" :aria-label="t('task.progress')" aria-valuemin="0" aria-valuemax="100" :aria-valuenow="Math.floor(task.percent)"><i :style="{width: task.percent + '%'}"></i></div>
     <div v-if="task.advice" class="ac-task-error" role="status"><Icon name="circle-alert"/><div><p>{{ reason }}</p><small>{{ t(task.advice.text) }}</small></div>
       <button v-for="(action, i) in task.advice.actions" :key="action" type="button" :class="['ac-button', !i && 'ac-primary']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button></div>
-    <p v-if="away" class="ac-warning">{{ away }}</p>
-    <p v-else-if="reason && !task.advice" class="ac-task-reason"><Icon name="info"/><span><b v-if="task.assigned">{{ t('task.chosen_because') }}</b> {{ reason }}</span></p>
+    <p v-if="away || (reason && !task.advice)" class="ac-task-reason"><Icon name="info"/><span>{{ away || reason }}</span></p>
     <NodeShares v-if="task.status === 'downloading' && live?.nodes.length" :nodes="live.nodes"/>
     <template v-if="task.status === 'downloading' && task.speed >= 1"><h2>{{ t('task.speed') }} <small>{{ t('task.speed_span', {time: duration(speeds.length || 1)}) }}</small></h2>
       <svg class="ac-task-chart" viewBox="0 0 600 72" preserveAspectRatio="none" aria-hidden="true"><path :d="chart.area"/><path :d="chart.line"/></svg></template>
@@ -295,25 +300,26 @@ export default {
   <section v-if="task.skipped.length" class="ac-card ac-task-skipped"><div class="ac-card-head"><h2>{{ t('folder.skipped') }}</h2></div><GroupChanges :rows="task.skipped"/></section>
   <GroupFiles v-if="task.group" :task="task" @view="$emit('files', $event)" @share="$emit('action', {action: 'share', file: $event})"/>
   <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
-  <section v-if="!task.group || links.length" class="ac-card ac-task-files"><template v-if="!task.file_choice && !task.group"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
+  <section v-if="listsFiles || links.length" class="ac-card ac-task-files"><template v-if="listsFiles"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <input v-if="search || isFiltered || files.length > visibleRows" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')">
     <ul v-if="files.length" class="ac-list"><FileRow v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :path="f.path" :link="f.link || ''" :finished="f.percent === 100" :class="!f.selected && 'ac-unselected'">
       <span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></FileRow></ul>
     <button v-if="files.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allFiles ? 'true' : 'false'" @click="allFiles = !allFiles">{{ allFiles ? t('task.show_fewer') : t('task.show_all', {n: files.length}) }}</button>
-    <p v-if="!files.length" class="ac-task-note">{{ isFiltered ? t('picker.matches', {n: 0}) : t('task.files_none') }}</p></template>
-    <template v-if="links.length"><div class="ac-card-head"><h2>{{ t('task.links') }}</h2><small v-if="links.length > 1">{{ count(links.length) }}</small></div>
+    <p v-if="isFiltered && !files.length" class="ac-task-note">{{ t('picker.matches', {n: 0}) }}</p></template>
+    <template v-if="links.length"><div class="ac-card-head"><h2>{{ t('task.links') }}</h2><small v-if="links.length > 1">{{ count(links.length) }}</small>
+      <button v-if="task.links.length" type="button" class="ac-icon-button" :aria-label="t('task.do.copy_link')" :title="t('task.do.copy_link')" @click="copy(task.links.join('\\n'))"><Icon name="copy"/></button></div>
     <ul class="ac-list"><li v-for="l in (allLinks ? links : links.slice(0, visibleRows))" :key="l.link" class="ac-file"><Icon :name="l.link.startsWith('magnet:') ? 'magnet' : 'globe'"/><a v-if="isSafe(l.link)" class="ac-truncate ac-mono" :href="l.link" target="_blank" rel="noopener noreferrer" :title="l.link"><bdi>{{ l.link }}</bdi></a><bdi v-else class="ac-truncate ac-mono" :title="l.link">{{ l.link }}</bdi><span class="ac-num ac-muted">{{ l.speed ? speed(l.speed) : '' }}</span></li></ul>
     <button v-if="links.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allLinks ? 'true' : 'false'" @click="allLinks = !allLinks">{{ allLinks ? t('task.show_fewer') : t('task.show_all', {n: links.length}) }}</button></template></section>
   <TorrentCard v-if="torrent" :task="task" :live="torrent"/>
   <section v-if="task.failures.length" class="ac-card ac-task-failures"><div class="ac-card-head"><h2>{{ t('task.failures') }}</h2></div>
-    <ul class="ac-list"><li v-for="f in task.failures" :key="f.attempt + ':' + f.at" class="ac-failure"><span class="ac-icon-tile ac-tone-error"><Icon name="x"/></span><p><b>{{ f.attempt === null ? t('task.no_connection', {node: f.node}) : t('task.failed_attempt', {attempt: f.attempt, node: f.node}) }}</b><span>{{ translate(f.text) }}</span><small v-if="f.code" class="ac-faint">{{ t('task.aria2_code', {code: f.code}) }}<template v-if="f.detail">: {{ f.detail }}</template></small></p><time>{{ age(f.at) }}</time></li></ul></section>
+    <ul class="ac-list"><li v-for="f in task.failures" :key="f.attempt + ':' + f.at" class="ac-failure"><span class="ac-icon-tile ac-tone-error"><Icon name="x"/></span><p><b>{{ f.attempt === null ? t('task.no_connection', {node: f.node}) : t('task.failed_attempt', {attempt: f.attempt, node: f.node}) }}</b><span>{{ translate(f.text) }}</span><small v-if="f.detail" class="ac-faint">{{ f.detail }}</small></p><time>{{ age(f.at) }}</time></li></ul></section>
   </div><div class="ac-task-side">
   <section class="ac-card ac-task-facts"><div class="ac-card-head"><h2>{{ t('task.facts') }}</h2></div>
     <dl class="ac-facts"><div v-for="(f, i) in facts" :key="i"><dt>{{ f.name }}</dt><dd :class="['ac-clamp', f.mono && 'ac-mono']" :title="f.title || f.text">{{ f.text }}</dd></div></dl></section>
   <section class="ac-card ac-task-history" tabindex="0" :aria-label="t('task.history')"><div class="ac-card-head"><h2>{{ t('task.history') }}</h2></div>
     <ul v-if="history && history.length" class="ac-list"><li v-for="e in history" :key="e.seq"><div class="ac-feed-row"><span :class="'ac-icon-tile ac-tone-' + e.tone"><Icon :name="e.icon"/></span>
-      <p><template v-for="(part, i) in splitAround(translate(e.text), e.name)"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template><small v-if="e.client" class="ac-faint"> · {{ t('activity.requested_by', {client: e.client}) }}</small></p>
+      <EventText :line="e"/>
       <time :datetime="new Date(e.at * 1000).toISOString()" :title="dateTime(e.at)">{{ age(e.at) }}</time></div></li></ul>
     <div v-else-if="history" class="ac-empty"><p>{{ t('task.no_history') }}</p></div><div v-else class="ac-skeleton"></div></section>
   </div>

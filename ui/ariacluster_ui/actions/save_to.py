@@ -1,0 +1,109 @@
+"""The dialog "Save to" for one or many downloads. It copies or moves finished files, and redirects the others."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.protocol.requests import TaskPatch
+from ariacluster.protocol.resources import TaskResource
+from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result
+from ariacluster_ui.dialog import Field, open_dialog, radio_field, save_to_field, select_field
+from ariacluster_ui.i18n import t
+from ariacluster_ui.store import Store
+
+UNFINISHED = ("pending", "queued", "downloading", "paused", "delivering")
+
+KEEP, REMOVE = "keep", "remove"
+"""What happens to the present copy. For a single download, the id of the node that loses it stands for `REMOVE`."""
+
+
+def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitable[None]]) -> None:
+    async def submit(values: dict[str, Any]) -> None:
+        if await _save_one(store.client, task, values):
+            await on_saved()
+
+    if task.status == "completed":
+        fields = _fields_for_finished(store, task)
+    elif task.group:  # Its previous target may have lost the folder in a move.
+        fields = [save_to_field("", t("save_to.unchanged", nodes=[node.name for node in task.group.keepers]))]
+    else:
+        fields = [save_to_field(task.deliver_to or "")]
+    if len(store.nodes) > 1 or task.copies:
+        fields.append(_copies_field(len(store.nodes), str(task.copies or "")))
+    open_dialog(t("save_to.title", name=task.name), action=t("save"), submit=submit, fields=fields)
+
+
+def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
+    holders = {place.node.id: place.node.name for place in task.locations}
+    others = sorted(node.name for node in store.nodes.values() if node.status != "offline" and node.id not in holders)
+    names = list(holders.values())
+    options = [(KEEP, t("save_to.keep", nodes=names), "")]
+    options += [(node, t("save_to.remove", node=name), t("save_to.remove_help")) for node, name in holders.items()]
+    return [
+        save_to_field(next(iter(others), ""), t("save_to.unchanged", nodes=names), nodes_only=True),
+        {**radio_field("present", t("save_to.present"), KEEP, options), "needs": "deliver_to"},
+    ]
+
+
+def _copies_field(node_count: int, copies: str) -> Field:
+    options = {"": t("save_to.any_copies")} | {str(number): str(number) for number in range(1, node_count + 1)}
+    options["all"] = t("save_to.all")
+    options.setdefault(copies, copies)
+    return {**select_field("copies", t("add.copies"), copies, options), "help": t("add.copies.help")}
+
+
+async def _save_one(client: NodeClient, task: TaskResource, values: dict[str, Any]) -> bool:
+    """Return whether the values have changed anything."""
+    target, present = str(values.get("deliver_to", "")), str(values.get("present", KEEP))
+    changes: dict[str, Any] = {}
+    if (copies := str(values.get("copies", ""))) != str(task.copies or ""):
+        changes["copies"] = _parse_copies(copies)
+    is_transfer = task.status == "completed" and bool(target)
+    if task.status != "completed" and target != ("" if task.group else task.deliver_to or ""):
+        changes["deliver_to"] = target or None
+    if changes:
+        await client.edit(task.id, msgspec.structs.replace(TaskPatch(), **changes))
+    if is_transfer and present == KEEP:
+        await client.copy(task.id, target)
+    elif is_transfer:
+        await client.move(task.id, target, source=present)
+    return is_transfer or bool(changes)
+
+
+def _parse_copies(text: str) -> int | str | None:
+    return int(text) if text.isdecimal() else text or None
+
+
+async def keep_here(client: NodeClient, task: TaskResource) -> None:
+    """Complete a download on the node that has its files, instead of waiting for their delivery."""
+    # A folder always has a target.
+    target = task.locations[0].node.id if task.group and task.locations else None
+    await client.edit(task.id, TaskPatch(deliver_to=target))
+
+
+def ask_for_many(store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Awaitable[None]]) -> None:
+    async def submit(values: dict[str, Any]) -> None:
+        if not (target := str(values.get("deliver_to", ""))):
+            raise InvalidInput("save_to.missing", field="deliver_to")
+        action = "move" if values.get("present") == REMOVE else "copy"
+        # The finished ones come first, because the edit may complete a download.
+        finished = await tasks.with_status("completed").run(store, action, node=target)
+        unfinished = await tasks.with_status(*UNFINISHED).run(store, "edit", changes=TaskPatch(deliver_to=target))
+        await on_saved(_combined(finished, unfinished))
+
+    options = [(KEEP, t("save_to.many.keep"), ""), (REMOVE, t("save_to.many.remove"), t("save_to.remove_help"))]
+    fields = [
+        save_to_field("", t("save_to.choose"), nodes_only=True),
+        radio_field("present", t("save_to.many.present"), KEEP, options),
+    ]
+    open_dialog(t("save_to.many.title", n=tasks.number), action=t("save"), submit=submit, fields=fields)
+
+
+def _combined(first: Result, second: Result) -> Result:
+    changed = [result.changed for result in (first, second) if isinstance(result.changed, ManyTasks)]
+    ids = [task_id for tasks in changed for part in tasks.filters for task_id in part.ids]
+    unchanged = first.unchanged + second.unchanged
+    return Result(ManyTasks.with_ids(ids) if ids else None, unchanged, first.reason or second.reason)
