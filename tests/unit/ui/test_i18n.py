@@ -12,6 +12,7 @@ import pytest
 
 import ariacluster
 import ariacluster_node
+from ariacluster import node_settings
 from ariacluster.domain import errors
 from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.event_kinds import Kind
@@ -83,11 +84,17 @@ INTERNAL_WORDS = {
     r"amtszeit|mehrheit|stimmen?|stimm(be)?recht\w*|log-eintrag": (),
     r"gid|control file|staging|scheduler|released from": (),
     r"aria2c?": ("connect.", "token_list.", "account.rpc_options", "input.unknown_option"),
-    r"tasks?|aufgaben?": ("request.", "peer.", "handoff."),
     f"(?-i:{KEYS_AND_OPTIONS})": ("option_refused.", "failure.login_host"),
 }
-"""Words of the implementation, each with the texts that may have them: those about aria2's clients, those for programs that
-call the API, and those that say which option to type."""
+"""Words of the implementation, each with the texts that may have them: those about aria2's clients, and those that say
+which option to type."""
+
+OTHER_NOUNS = re.compile(
+    r"\b(tasks?|jobs?|groups?|members?|workers?|voters?|witness(es)?|computers?)\b"
+    r"|aufgabe|auftr[aä]g|gruppe|mitglied|\bzeuge|maschine",
+    re.IGNORECASE,
+)
+"""Users read only download, folder and node, and machine for the computer that a node runs on."""
 
 
 @pytest.mark.parametrize("code", TEXTS)
@@ -99,6 +106,14 @@ def test_texts_have_no_internal_words(code: str) -> None:
         for key, text in prose.items()
         if not key.startswith(exceptions) and (found := re.search(rf"\b({words})\b", text, re.IGNORECASE))
     }
+
+
+def test_texts_and_settings_have_one_noun_for_each_thing() -> None:
+    texts = [text for code in TEXTS for text in TEXTS[code].values()]
+    texts += [setting.help for setting in SETTINGS.values()]
+    texts += map(node_settings.description, node_settings.FIELDS)
+    texts += [error.title for error in vars(errors).values() if isinstance(error, type) and hasattr(error, "title")]
+    assert [text for text in texts if OTHER_NOUNS.search(re.sub(r"\{.*?\}|`.*?`", "", text))] == []
 
 
 def test_every_text_is_used() -> None:
