@@ -31,7 +31,7 @@ async def rm(
             "--deliver-to",
             metavar="NODE",
             help="Where its files go from now on: another node, '' to leave them where they are downloaded, or its own "
-            "name to wait for a new machine.",
+            "name to wait for a new node.",
             autocompletion=complete_nodes,
         ),
     ] = None,
