@@ -57,7 +57,7 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
         assert SECRET not in str(await node.get("/clients"))
         async with webapp(tmp_path, f"http://{node.address}") as (url, _), visiting(browser, url) as tab:
             page = await tab.open("/connect")
-            await expect(page.locator(".ac-warning")).to_contain_text(["its own machine", "on different machines"])
+            await expect(page.locator(".ac-warning")).to_contain_text(["its own machine", "on different nodes"])
             await expect(page.get_by_text("Enter the --rpc-secret")).to_be_visible()
             assert await tab.violations() == []
             await page.get_by_role("button", name="Change setting").click()
@@ -72,7 +72,7 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
             await page.get_by_label("Seeding time").fill("2 h")
             await page.get_by_role("button", name="Save").click()
             await expect(page.get_by_role("region", name="Seeding")).to_contain_text("2 h")
-            await expect(page.get_by_text("on different machines")).to_have_count(0)
+            await expect(page.get_by_text("on different nodes")).to_have_count(0)
             await expect(page.get_by_text("/mnt/media/")).to_be_visible()
 
             xml_url = f"http://{await copy(page, 'Host')}:{await copy(page, 'Port')}{await copy(page, 'XML RPC path')}"
@@ -117,7 +117,7 @@ async def test_locked_cluster_with_https_offers_a_token(tmp_path: Path, session:
             await page.goto(f"https://127.0.0.1:{node.ui_port}/connect?program=extension", wait_until="commit")
             await page.locator("[autocomplete=current-password]").fill(SECRET)
             await page.get_by_role("button", name="Log in").click()
-            await page.get_by_role("button", name="Create token").click()
+            await page.get_by_role("region", name="Connection").get_by_role("button", name="Create token").click()
             await page.get_by_role("dialog").get_by_role("button", name="Create token").click()
             token = await copy(page, "token")
             await page.keyboard.press("Escape")
