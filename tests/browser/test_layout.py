@@ -87,6 +87,8 @@ async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     await page.wait_for_function("document.getAnimations().length === 0")  # an endless one costs a third of a core
     await page.locator(".ac-attention a").click()
     await expect(page.locator(".ac-filter[aria-pressed=true]")).to_contain_text("Needs attention")
+    await watched.open("/downloads?show=failed")
+    await expect(page.locator("[data-task]").first).to_be_visible()
     assert (await box(page.locator("[data-task]")))["y"] < 180
     await page.locator("[data-task] input").first.check()
     await page.get_by_role("button", name="Select page").click()
