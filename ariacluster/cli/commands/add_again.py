@@ -81,8 +81,8 @@ def _advice(found: Sequence[OutOfReach], node: str) -> list[str]:
 def _plain_link(request: TaskCreate | GroupCreate) -> str | None:
     """Return the link of a request that says nothing else, except where it should run and end up."""
     if isinstance(request, GroupCreate):
-        has_options = request.name or request.include or request.exclude or request.hub
-        return None if has_options else _plain_link(replace(request.defaults, url=request.url))
-    links = request.urls or [request.url]
+        selects = request.name or request.include or request.exclude or request.hub
+        return None if selects else _plain_link(replace(request.defaults, url=request.url))
+    links = request.urls or [request.url or ""]
     has_options = replace(request, url=None, urls=None, deliver_to=None, node=None) != TaskCreate()
     return None if has_options or len(links) > 1 else links[0]

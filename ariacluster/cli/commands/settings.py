@@ -181,6 +181,8 @@ def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
 
 def _in_effect(key: str, settings: ClusterSettings, nodes: list[NodeResource]) -> Any:
     """Return the value of a setting, or one for each node if they differ."""
+    if key == "deliver_to":  # `here` is stored as the id of a node.
+        return next((node.name for node in nodes if node.id == settings.deliver_to), settings.deliver_to)
     if (value := getattr(settings, key)) is not None:
         return value
     by_node = _of_nodes(key, nodes)
@@ -201,7 +203,7 @@ def _show(invocation: Invocation, settings: ClusterSettings, nodes: list[NodeRes
     rows: list[list[Cell]] = []
     for key in keys:
         value, description = _in_effect(key, settings, nodes), SETTINGS[key].help
-        if value != getattr(settings, key):
+        if value is not None and getattr(settings, key) is None:
             description += " (not set for the cluster)"
         values = {f"{key}.{origin}": limit for origin, limit in value.items()} if key == LIMITS else {key: value}
         rows.extend(

@@ -339,8 +339,9 @@ async def _stream(
 def _origin_of_link(request: web.Request, task: Task) -> str:
     """Return the scheme, host and port of a share link."""
     services = request.app[SERVICES]
-    me, is_https = services.local_node.member, host_check.is_https(request.scheme, request.headers)
-    node = node_for_link(task, me, services.replica.state.members.values())
+    members, is_https = services.replica.state.members, host_check.is_https(request.scheme, request.headers)
+    me = members.get(services.replica.node_id, services.local_node.member)
+    node = node_for_link(task, me, members.values())
     # A name with a certificate or a reverse proxy may be the only one that the receiver of the link can reach.
     is_public = is_https or any(name in request.headers for name in _PROXY_HEADERS)
     keeps_host = is_public or not me.sleeps or node.id == me.id

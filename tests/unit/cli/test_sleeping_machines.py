@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import aiohttp
 import pytest
 from msgspec.structs import replace
 
@@ -14,7 +15,7 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Remove
 from ariacluster_node.system.status_report import StatusReport
 from tests.support.cli import Run
-from tests.support.fakes.served_site import ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import FakeSite
 
 URL = "https://example.org/a.iso"
@@ -128,6 +129,7 @@ async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, mo
     assert (await run("add", URL, "--deliver-to", "here")).code == 0
     assert [task.spec.deliver_to for task in site.leader().replica.state.tasks.values()] == [beta.id]
     assert (await run("settings", "deliver_to=here")).code == 0
+    assert (await run("settings", "deliver_to")).out == "beta\n"
     assert site.leader().replica.state.settings.deliver_to == beta.id
 
 
@@ -142,3 +144,18 @@ async def test_offline_node_is_explained_once(site: ServedSite, run: Run, monkey
     listed = (await run("ls")).out
     assert (listed.count("which is offline"), listed.count("[1]")) == (1, 3)
     assert (await run("show", *tasks)).out.count("which is offline") == 1
+
+
+@pytest.mark.parametrize(("headers", "leads_to_nas"), [({}, True), ({"X-Forwarded-Proto": "https"}, False)])
+async def test_share_link_leaves_a_laptop_unless_it_is_behind_a_proxy(
+    site: ServedSite, api: ServedApi, headers: dict[str, str], leads_to_nas: bool
+) -> None:
+    nas = await site.add("nas")
+    [task] = await site.put("pending", node="nas")
+    await site.publish(task, {"f": b"content"}, node="nas")
+    await site.commit(Register(replace(site.leader().me, machine="laptop")))
+    async with aiohttp.request(
+        "POST", f"{api.url}/tasks/{task}/share", json={}, headers={"Host": "192.0.2.1"} | headers
+    ) as response:
+        link = (await response.json())["url"]
+    assert link.startswith(f"{nas.me.api_url}/" if leads_to_nas else "https://192.0.2.1/")
