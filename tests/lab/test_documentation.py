@@ -360,13 +360,13 @@ async def test_examples_of_the_reference(home: Home) -> None:
     torrent = make_torrent(home.lab.folder / "content", "https://example.org/failed")
     (home.workstation.facts.files / "debian.torrent").write_bytes(torrent.data)
 
-    # The examples about a folder rely on this one.
-    await terminal.run("ariacluster add --recursive --watch https://example.org/photos/")
     for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
         if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
         if re.search(ABOUT_THE_EXAMPLE, command):
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
+        if " photos " in command:
+            await terminal.run("ariacluster add --recursive --watch https://example.org/photos/")
         if "completion zsh" in command:
             command = f"zsh -fc 'autoload compinit && compinit -u && {command}'"
         shell = elsewhere if command.startswith("ariacluster up") else terminal
