@@ -79,7 +79,7 @@ async def test_folder_is_previewed_added_and_used_by_name(site: Site, tmp_path: 
     assert ".hidden" in (await site.run("show", "trip")).out
     assert "Nothing new" in (await site.run("sync", "--search", "trip", "--yes")).out
     await site.run("edit", "--search", "trip", "--every", "1d", "--yes")
-    assert "synced every 1d" in (await site.run("ls")).out
+    assert "synced every 1 d" in (await site.run("ls")).out
     await site.run("rm", "--data", "--yes", ".hidden", code=1)
     await site.run("get", "trip", "-O", str(tmp_path))
     assert content(tmp_path / "trip") == files
