@@ -58,7 +58,7 @@ ENDLESS = {
     r"ariacluster (up|join \S+/)": "Press Ctrl-C",
     r"status --watch": "nas",
     r"ariacluster (--url \S+ )?watch": r"\.bin|\.iso",
-    r"events --follow": "nas",
+    r"events --follow": "nas|workstation",
     r"curl -N": "event: hello",
     r"events --since .*--follow": r"\w",
 }

@@ -87,7 +87,7 @@ def add_to(app: typer.Typer) -> None:
     rm_examples = [
         "ariacluster rm debian.iso",
         "ariacluster rm debian.iso --data  # delete the file, too",
-        "ariacluster rm --status completed,canceled --yes",
+        "ariacluster rm --status failed,canceled --yes",
     ]
     command(app, "rm", examples=rm_examples)(rm)
     edit_examples = [

@@ -63,7 +63,7 @@ async def sync(
             return await _sync(output, client, task_id, request, is_watched=watch)
 
         results, code = await for_each(output, targets, sync_one)
-        if dry_run:
+        if dry_run and results:
             output.note("This was a dry run. Nothing was changed.")
         elif watch and results:
 
