@@ -114,7 +114,7 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     await button(page, "Add folder").click()
     await page.locator(".ac-status-completed", has_text="2 files").get_by_role("link", name="album", exact=True).click()
     await expect(page.locator(".ac-group-files li")).to_have_count(2)
-    await expect(page.locator(".ac-facts > div", has_text="Kept on")).to_contain_text(node.name)
+    await expect(page.locator(".ac-facts > div", has_text="Save to")).to_contain_text(node.name)
     async with page.expect_download() as download:
         await page.get_by_role("link", name="a.txt", exact=True).click()
     assert Path(await (await download.value).path()).read_text() == "old"

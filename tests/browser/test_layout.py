@@ -53,7 +53,7 @@ async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: Bu
     await page.get_by_role("button", name="View options").click()
     await page.get_by_role("checkbox", name="Size").uncheck()
     await page.get_by_label("Comfortable rows").check()
-    await page.get_by_label("Group by").select_option("node")
+    await page.get_by_label("Headings by").select_option("node")
     await page.reload()
     await expect(page.locator(".ac-group")).to_have_text([node.me.name for node in cluster.nodes])
     await expect(row.locator(".ac-td-size")).to_be_hidden()
@@ -104,7 +104,8 @@ async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: Bus
     await expect(page.get_by_role("columnheader")).to_contain_text(["Name", "Progress", "Speed", "Time left", "Node"])
     await expect(page.locator(".ac-page")).not_to_contain_text("Leader")
     await cluster.site.stop(cluster.nodes[1].me.name)  # the clock stands still, so its downloads stay there
-    await expect(page.get_by_text(f"{cluster.nodes[1].me.name} is offline; last known progress").first).to_be_visible()
+    await expect(page.locator(".ac-dimmed .ac-td-status").first).to_have_text("Node offline")
+    await expect(page.locator(".ac-td-eta", has_text="ago")).to_have_count(0)
     recent, older = cluster.ids("downloading")[0], cluster.ids("failed")[0]
     await cluster.site.fail(recent)
     await page.get_by_role("button", name="Failed").click()

@@ -43,8 +43,8 @@ async def watched(node: Node, tmp_path: Path) -> AsyncIterator[Watched]:
 
 
 async def save(page: Page) -> None:
-    await page.get_by_role("button", name="Save").click()
-    await expect(page.get_by_role("button", name="Save")).to_have_count(0)
+    await page.get_by_role("button", name="Save", exact=True).click()
+    await expect(page.get_by_role("button", name="Save", exact=True)).to_have_count(0)
 
 
 @pytest.mark.slow

@@ -158,8 +158,7 @@ async def test_links_are_copied_without_the_clipboard_api(cluster: BusySite, bro
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         await watched.page.add_init_script("delete Navigator.prototype.clipboard")
         page = await watched.open(f"/downloads/{row.id}")
-        await page.get_by_role("button", name="More actions").click()
-        await page.get_by_role("menuitem", name="Copy link").click()
+        await page.get_by_role("button", name="Copy link").click()
         await expect(page.locator(".ac-toast")).to_contain_text("Copied")
         await page.keyboard.press("a")
         await page.keyboard.press("Control+V")

@@ -36,7 +36,19 @@ const FILE_ACTIONS = {
 };
 const MAX_MENU_ITEMS = 7;
 // A menu that is too long loses these, in this order. The page of a download has them all.
-const RARE_ACTIONS = ["verify", "edit_schedule", "move", "relink", "log_in", "edit", "share", "sync", "cancel", "open"];
+const RARE_ACTIONS = [
+  "verify",
+  "edit_schedule",
+  "move",
+  "relink",
+  "log_in",
+  "edit",
+  "share",
+  "sync",
+  "cancel",
+  "open",
+  "redownload",
+];
 const PHONE_ACTIONS = 2; // in the bar, besides the one that removes; the menu has the others
 const MAX_TAGS = 200;
 const KEEP_ORDER_MS = 4000; // rows keep their places this long after the pointer was over the list
@@ -437,7 +449,7 @@ export default {
 <div :class="['ac-tasks', finished && 'ac-hide-speed']" v-bind="appearance">
   <TaskToolbar :tabs="tabs" :show="show" :sort="sort" :node="node" :tag="tag" :known-tags="knownTags" @change="changeView" @sort="sortBy"/>
   <p v-if="tag" class="ac-active-filter"><span class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi><button type="button" class="ac-remove-tag" :aria-label="t('tasks.clear_tag')" @click="changeView({tag: null})"><Icon name="x"/></button></span></p>
-  <p v-if="show === 'attention' && rows.length" class="ac-attention"><span class="ac-muted">{{ t('tasks.attention.text') }}</span><button v-if="withoutTarget.length" type="button" class="ac-button" @click="run('save_to', withoutTarget)"><Icon name="hard-drive"/>{{ t('tasks.attention.save_to', {n: withoutTarget.length}) }}</button><button type="button" class="ac-button ac-primary" @click="retryAll"><Icon name="rotate-ccw"/>{{ t('tasks.attention.retry') }}</button></p>
+  <p v-if="show === 'attention' && rows.length" class="ac-attention-bar"><span class="ac-muted">{{ t('tasks.attention.text') }}</span><button v-if="withoutTarget.length" type="button" class="ac-button" @click="run('save_to', withoutTarget)"><Icon name="hard-drive"/>{{ t('tasks.attention.save_to', {n: withoutTarget.length}) }}</button><button type="button" class="ac-button ac-primary" @click="retryAll"><Icon name="rotate-ccw"/>{{ t('tasks.attention.retry') }}</button></p>
   <div class="ac-card ac-task-card"><div :class="['ac-task-table', selectedCount && 'ac-selecting']" role="table" :aria-label="t('nav.tasks')" :aria-busy="loading ? 'true' : 'false'" :aria-rowcount="total + 1" @pointermove="onPointerMove" @pointerup="onPointerMove" @pointercancel="onPointerMove" @click.capture="ignoreClickAfterLongPress">
     <div class="ac-tr ac-th" role="row">
       <span role="columnheader" class="ac-td-check"><input type="checkbox" :checked="allMatching || pageSelected" :indeterminate.prop="!allMatching && !pageSelected && selectedCount > 0" :disabled="!rows.length" :aria-label="t('tasks.select_page')" @change="togglePage"></span>
