@@ -184,4 +184,4 @@ async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
 
         await click(owner.page, "Unlock the cluster")
         await owner.page.get_by_role("dialog").get_by_role("button", name="Unlock").click()
-        await expect(owner.page.get_by_role("button", name="Lock the cluster", exact=True)).to_be_visible()
+        await expect(owner.page.get_by_role("button", name="Set a password", exact=True)).to_be_visible()
