@@ -113,6 +113,7 @@ async def test_folder_is_moved_copied_repaired_and_deleted(cluster: Cluster, sou
         return (await ok(first, "POST", "/tasks/bulk", dry_run))["freed_bytes"] == 20 and content(old) == FILES
 
     await until(is_copied, what="both nodes have the folder")
+    assert await outcome(first, group) == "completed"  # The files appear before the run ends.
     (new / "a.bin").unlink()
     await ok(first, "POST", f"{group}/retry")
     assert (await outcome(first, group), content(new)) == ("completed", FILES)
