@@ -251,6 +251,9 @@ async def _run(terminal: Terminal, command: str) -> str:
 async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home) -> None:
     download, run_tests, *commands = commands_of("README.md")
     assert run_tests == "scripts/test"
+    installation = commands_of("README.md", "Install it for good")
+    assert installation[:2] == commands_of("docs/installation.md")[:2], "test_service.py runs these"
+    commands = [command for command in commands if command not in installation]
     with await home.pi.socket() as api, await home.pi.socket() as web_app:
         for listener, port in ((api, 8000), (web_app, 8080)):
             listener.bind(("0.0.0.0", port))

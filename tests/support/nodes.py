@@ -232,6 +232,7 @@ async def cluster(
     work: Path,
     count: int = 3,
     *,
+    names: Sequence[str] = (),
     mdns: bool = False,
     web_apps: bool = False,
     slots: int = 5,
@@ -242,11 +243,13 @@ async def cluster(
 ) -> AsyncIterator[Cluster]:
     """Run a cluster of `count` nodes, joined by multicast on loopback or by the first node's address.
 
-    `programs` replace the program of the first nodes. `env` and `arguments` apply to all nodes. `downloads` is a shared
+    `names` replace node1, node2 and so on, and the `count`. `programs` replace the program of the first nodes.
+    `env` and `arguments` apply to all nodes. `downloads` is a shared
     download folder; by default each node has its own.
     """
     name = f"test-{secrets.token_hex(4)}"
-    nodes = [Node(f"node{number}", work, name) for number in range(1, count + 1)]
+    names = names or [f"node{number}" for number in range(1, count + 1)]
+    nodes = [Node(node_name, work, name) for node_name in names]
     for node, program in zip(nodes, programs, strict=False):
         node.program = program or node.program
     for node in nodes:

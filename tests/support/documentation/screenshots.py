@@ -11,13 +11,12 @@ from playwright.async_api import Browser
 from tests.support import nodes
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import show, webapp
-from tests.support.documentation import failover_clip
+from tests.support.documentation import failover_clip, list_at_work
 
 WHERE = Path(__file__).parents[3] / "docs" / "pictures"
 
 SIMULATED = {
     "dashboard-dark.png": "/",
-    "downloads-light.png": "/downloads?sort=-speed",
     "download-light.png": "/downloads/{task}",
     "add-phone.png": "/downloads?add=1",
 }
@@ -40,11 +39,15 @@ async def take_empty(browser: Browser, work: Path, into: Path) -> None:
         await _take(browser, url, "/", into / "empty-light.png")
 
 
+async def take_list(browser: Browser, work: Path, into: Path) -> None:
+    await list_at_work.take(browser, work, into / "downloads-light.png")
+
+
 async def take_failover(browser: Browser, work: Path, into: Path) -> None:
     await failover_clip.record(browser, work, into / "failover.webp")
 
 
-SCENES = {"simulated": take_simulated, "empty": take_empty, "failover": take_failover}
+SCENES = {"simulated": take_simulated, "empty": take_empty, "list": take_list, "failover": take_failover}
 
 
 async def _take(browser: Browser, url: str, path: str, file: Path) -> None:
