@@ -1,5 +1,6 @@
 """The page of one download and the dialog for new ones, in a real browser with simulated downloads."""
 
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -42,7 +43,7 @@ async def test_page_and_dialog_are_accessible_and_update_live(
         page = await watched.open(f"/downloads/{row.id}")
         await expect(page.locator("h1")).to_contain_text("onerror")
         await expect(page.locator(".ac-pieces i").first).to_be_visible()
-        await expect(page.locator(".ac-task-main").get_by_text("%")).to_have_count(1)
+        await expect(page.locator(".ac-task-main").get_by_text(re.compile(r"\d%( of|$)"))).to_have_count(1)
         await expect(page.get_by_role("heading", name="Files")).to_have_count(0)
         percent = page.locator(".ac-task-percent")
         before = await percent.text_content()
