@@ -116,7 +116,7 @@ async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: Bus
     await expect(page.get_by_role("button", name="Clear selection")).to_be_visible()
     await page.locator("[data-task] a").first.click()
     await expect(page.get_by_role("heading", name="History")).to_be_visible()
-    await expect(page.get_by_role("button", name="More actions")).to_be_visible()
+    await expect(page.get_by_role("button", name="Copy link")).to_be_visible()
     watched.clean()
 
 
