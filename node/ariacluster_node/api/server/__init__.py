@@ -1,6 +1,6 @@
 """The parts of the node's HTTP server that are not the API: TLS, and the web app's port.
 
-Entry points: `https.py` for the user's certificate, and `webapp_proxy.py`, which forwards to the child of `webapp_process.py`.
+Entry point: `webapp_proxy.py`, which forwards to the child of `webapp_process.py`. `https.py` has the certificate.
 
 Invariants:
 - Only the node listens on the network. The web app has a Unix socket that only the node's user can open.
