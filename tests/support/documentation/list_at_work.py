@@ -14,7 +14,7 @@ MB = 1_000_000
 RUNNING = {
     "debian-13.2.0-amd64-netinst.iso": ("nas", 780 * MB, 14 * MB),
     "sintel-4k.mkv": ("workstation", 1150 * MB, 9 * MB),
-    "iceland-latest.osm.pbf": ("laptop", 240 * MB, 6 * MB),
+    "iceland-latest.osm.pbf": ("laptop", 420 * MB, 6 * MB),
     "wikivoyage_en_all.zim": ("workstation", 1080 * MB, 4 * MB),
 }
 """The node, the size and the bytes per second of each running download."""
@@ -32,7 +32,7 @@ async def take(browser: Browser, work: Path, file: Path) -> None:
         await _add_finished(cluster, origin)
         await _add_unfinished(nas, origin)
         async with visiting(browser, f"http://127.0.0.1:{nas.ui_port}") as watched:
-            await watched.page.set_viewport_size({"width": 1280, "height": 560})
+            await watched.page.set_viewport_size({"width": 1440, "height": 560})
             page = await watched.open("/downloads")
             await asyncio.sleep(RUN_S)
             await page.screenshot(path=file, animations="disabled")
@@ -50,7 +50,7 @@ async def _add_finished(cluster: nodes.Cluster, origin: Origin) -> None:
 
 async def _add_unfinished(node: nodes.Node, origin: Origin) -> None:
     await node.post("/tasks", {"url": origin.url(f"/bytes/{2700 * MB}/fedora-43.iso"), "paused": True})
-    photos = [origin.url(f"/bytes/{2 * MB}/{number}.jpg", rate=MB) for number in range(240)]
+    photos = [origin.url(f"/bytes/{2 * MB}/{number}.jpg", rate=MB // 2) for number in range(240)]
     await node.post("/groups", {"name": "photos-2026", "text": "\n".join(photos), "defaults": {"node": "nas"}})
     for name, (node_name, size, speed) in RUNNING.items():
         url = origin.url(f"/bytes/{size}/{name}", link=speed)
