@@ -121,11 +121,12 @@ class GroupRun:
     def status(self) -> Download:
         """Return the attempt as one download."""
         known_bytes = self._present.size + self._transfer.completed
-        completed = known_bytes + self._published.size + self.origin.unpublished_bytes
+        arrived_bytes = known_bytes + self._published.size
+        completed = arrived_bytes + self.origin.unpublished_bytes
         files = self._present.files + self._transfer.published_files + self._published.files
         total = self._listing.total_bytes
         if self._listing.unsized_count:  # The files that have arrived stand for the others.
-            total = max(total, completed, completed * self._listing.file_count // files if files else 0)
+            total = max(total, completed, arrived_bytes * self._listing.file_count // files if files else 0)
         return replace(
             self._outcome,
             total=total,

@@ -13,7 +13,7 @@ export function groupProgress({ status, group: { count, states } }) {
   return states.failed && status !== "failed" ? `${done} · ${t("folder.failed", { n: states.failed })}` : done;
 }
 
-export const totalSize = (task) => (task.group?.unsized ? "≥ " : "") + format.size(task.total);
+export const totalSize = (task) => (task.group?.unsized ? "≈ " : "") + format.size(task.total);
 
 export const timeLeft = (task) => format.timeLeft(task.done, task.group?.unsized ? 0 : task.total, task.speed);
 
