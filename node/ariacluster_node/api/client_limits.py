@@ -43,6 +43,12 @@ MAX_CLIENT_CONNECTIONS = 300
 MAX_SILENT_CONNECTIONS = 256
 """Connections that have sent no request yet. Honest clients do so at once; the client with the most loses its oldest."""
 
+MAX_HEADER_BYTES = 32 * 1024
+"""Size of one header. A browser also sends the cookies of all other programs on the host, whatever their port."""
+
+MAX_HEADERS = 64
+"""Headers of a request. A browser behind a reverse proxy sends about 30."""
+
 REQUEST_TIMEOUT_S = 10.0
 """Time limit for the TLS handshake and the headers of the first request."""
 
@@ -127,6 +133,8 @@ async def running_server(
         handler_cancellation=True,
         shutdown_timeout=2.0,
         keepalive_timeout=KEEPALIVE_S,
+        max_field_size=MAX_HEADER_BYTES,
+        max_headers=MAX_HEADERS,
         auto_decompress=False,  # protects against decompression bombs
     )
     await runner.setup()

@@ -4,7 +4,7 @@ import asyncio
 import os
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -77,6 +77,17 @@ async def test_request_during_the_idle_exit_waits_for_the_next_process(tmp_path:
         first = await request(web_app)
         await until(exiting.exists, "it is asked to exit")
         assert await request(web_app) != first
+
+
+async def test_web_app_whose_socket_was_deleted_is_restarted() -> None:
+    web_app = WebAppProcess([sys.executable, "-c", LIVE], SOON)
+    async with asyncio.timeout(10), background_tasks(web_app.run()), web_app.in_use() as first:  # an open tab
+        path = first
+        while path == first:
+            with suppress(FileNotFoundError, ConnectionRefusedError):
+                async with web_app.in_use() as path:
+                    await asyncio.open_unix_connection(path)
+            await asyncio.sleep(0.01)
 
 
 def test_command_passes_url_and_host_names() -> None:

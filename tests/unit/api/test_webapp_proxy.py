@@ -71,6 +71,14 @@ async def test_visitor_cannot_choose_the_address_but_a_reverse_proxy_keeps_its_h
     assert head == b"GET /a%%2f/../b?c HTTP/1.1\r\n%bx-forwarded-for: 127.0.0.7\r\n\r\n" % kept
 
 
+async def test_cookies_of_other_programs_on_the_host_are_accepted(site: Site) -> None:
+    cookie = b"Cookie: other=" + b"x" * 20_000
+    await site.visit(b"GET / HTTP/1.1\r\nHost: a\r\n%b\r\n\r\n" % cookie)
+    async with asyncio.timeout(10):
+        head, _ = await site.accept()
+    assert cookie in head
+
+
 async def test_other_network_is_refused_without_the_web_app(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     refusal = site.admission.refusal
     monkeypatch.setattr(site.admission, "refusal", lambda _: refusal("::ffff:198.51.100.9"))

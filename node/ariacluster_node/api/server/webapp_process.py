@@ -57,6 +57,8 @@ class WebAppProcess:
         self._is_wanted = asyncio.Event()
         self._socket: asyncio.Future[str | None] = self._loop.create_future()
         """The path of the socket while the web app runs, and None after a failure. Requests wait while it is pending."""
+        self._deleted_socket: str | None = None
+        """The path of a socket that a request didn't find, for example because /tmp was cleaned."""
 
     @contextlib.asynccontextmanager
     async def in_use(self) -> AsyncIterator[str]:
@@ -66,10 +68,14 @@ class WebAppProcess:
         """
         self._requests += 1
         self._is_wanted.set()
+        path = None
         try:
             if (path := await asyncio.shield(self._socket)) is None:
                 raise ConnectionRefusedError
             yield path
+        except FileNotFoundError:
+            self._deleted_socket = path
+            raise
         finally:
             self._requests -= 1
             self._used_at = self._loop.time()
@@ -127,6 +133,9 @@ class WebAppProcess:
                     await asyncio.wait([output], timeout=self._timings.idle_timeout_s / 10)
                     if output.done():
                         return await process.wait() or None  # an exit that the node has not asked for is a failure
+                    if self._deleted_socket == path:
+                        last_lines.append(f"{path} was deleted")
+                        return None
                 # No `await` lies between the check and this line, so no request goes to a process that is about to exit.
                 self._socket = self._loop.create_future()
                 self._is_wanted.clear()
