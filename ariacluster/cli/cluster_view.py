@@ -183,7 +183,7 @@ def mode_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int
     elif status.cluster.mode != "open":
         text = "locked: it needs a password, a token or an invitation"
     elif nodes and all(node.address.startswith(("127.", "::1")) for node in nodes):
-        text = "open: only programs on the same machine can reach this cluster"
+        text = "no password: only programs on the same machine can reach this cluster"
     else:
         text = "open: anyone on this network can use and join this cluster"
     return flow([Text(text, style="dim"), Text(f"id {plain(status.cluster.id)}", style="dim")], width, indent=2)

@@ -197,7 +197,7 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
-    reasons = [Cell(reason_text(task) or _schedule(task), _reason_style(task)) for task in tasks]
+    reasons = [Cell(_reason_in_list(task), _reason_style(task)) for task in tasks]
     if width >= PIPE_WIDTH and any(reason.text for reason in reasons):  # one line per task, for grep
         rows = [[*_row(task, ids[task.id], now), reason] for task, reason in zip(tasks, reasons, strict=True)]
         lines = table([*_COLUMNS, Column("REASON", min_width=30)], rows, width)
@@ -212,6 +212,16 @@ def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whol
         for reason, mark in marks.items():
             lines += indent_wrapped(Text(f"{mark} "), Text(plain(reason.text), style=reason.style), width)
     return [*lines, Text(f"* {UNSYNCED}", style="dim")] if any(task.unsynced for task in tasks) else lines
+
+
+def _reason_in_list(task: TaskResource) -> str:
+    """The commands have no id, so that downloads with the same reason share a footnote."""
+    reason = reason_text(task)
+    if task.login_host or (task.needs_login and (task.can_keep or task.hosts_to_trust)):
+        return f"{reason} See how: ariacluster show NAME"
+    if task.needs_login:
+        return f"{reason} Log in: ariacluster login NAME --user USER"
+    return reason or _schedule(task)
 
 
 def _schedule(task: TaskResource) -> str:

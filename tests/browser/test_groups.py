@@ -120,7 +120,7 @@ async def test_chosen_files_of_a_folder_arrive_and_sync(watched: Watched, server
     assert Path(await (await download.value).path()).read_text() == "old"
 
     server.files.update({"album/a.txt": "changed", "album/b.txt": "new"})
-    await button(page, "Sync").click()
+    await button(page, "Sync now").click()
     await expect(dialog.locator("summary")).to_contain_text(["1 new", "1 changed"])
     await button(page, "Replace 1 changed file").click()
     await expect(page.locator(".ac-task-summary", has_text="Completed")).to_contain_text("13 B")
@@ -200,7 +200,7 @@ async def test_sync_adds_files_that_do_not_fit_on_request(watched: Watched, serv
     await node.post(routes.GROUPS, {"url": f"{server.url}grown/", "defaults": {"paused": True}})
     server.files["grown/huge"], server.sizes["grown/huge"] = "", HUGE_BYTES
     page = await watched.open("/downloads/grown")
-    await button(page, "Sync").click()
+    await button(page, "Sync now").click()
     await button(page, "Add anyway").click()
     await expect(page.locator("dialog")).to_contain_text(["1 new"])
     await button(page.locator("dialog footer"), "Close").click()
@@ -275,7 +275,7 @@ async def test_interval_is_chosen_and_turned_off(watched: Watched, server: Serve
     await expect(page.locator(".ac-task-summary")).to_contain_text("Completed")
     await expect(page.locator(".ac-facts")).to_contain_text("Every 1 d, replaces changed files")
     await page.locator(".ac-task-actions [aria-haspopup]").click()
-    await page.get_by_role("menuitem", name="Keep up to date").click()
+    await page.get_by_role("menuitem", name="Sync automatically").click()
     await page.get_by_label("Sync automatically").select_option(label="Never")
     await button(page, "Save").click()
     await expect(page.locator(".ac-facts")).not_to_contain_text("Next check")

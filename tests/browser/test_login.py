@@ -59,10 +59,10 @@ async def copy(page: Page, button: str) -> str:
     return str(await page.evaluate("navigator.clipboard.readText()"))
 
 
-async def open_link(page: Page, node: Node) -> None:
+async def open_link(page: Page, node: Node, expected: str = "You are logged in as the owner.") -> None:
     link = (await ariacluster("ui", url=node.address)).out.strip()
     await page.goto(link)
-    await expect(page.get_by_text("You are logged in as the owner.")).to_be_visible()
+    await expect(page.get_by_text(expected)).to_be_visible()
     assert "#" not in page.url
 
 
@@ -70,9 +70,9 @@ async def lock(owner: Watched, node: Node) -> None:
     page = await owner.open("/settings")
     await click(page, "Set a password")
     await shows(owner, "This needs the owner")
-    await open_link(page, node)
-    await page.get_by_role("link", name="Settings").click()
-    await click(page, "Set a password")
+    await click(page, "Continue")
+    await expect(page.get_by_role("alert")).to_contain_text("hasn’t opened the link yet")
+    await open_link(page, node, "Check the nodes")
     await shows(owner, "Check the nodes")
     await expect(page.get_by_role("listitem")).to_contain_text("nas")
     await page.get_by_label("All of these are mine").check()

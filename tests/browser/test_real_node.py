@@ -89,6 +89,7 @@ async def test_files_and_limits_of_a_torrent_can_change(watched: Watched, node: 
     await page.get_by_role("menuitem", name="Share").click()
     await page.get_by_role("button", name="Create link").click()
     await expect(page.locator("dialog footer button")).to_have_text(["Close"])
+    await expect(page.get_by_role("dialog")).to_contain_text("Only the node’s own machine can open it")
     link = await page.get_by_role("dialog").get_by_role("link").inner_text()
     await page.locator("dialog footer button").click()
     await expect(page.get_by_role("dialog")).to_have_count(0)

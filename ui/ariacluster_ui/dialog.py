@@ -57,7 +57,7 @@ def button_field(name: str, label: str, help: str) -> Field:
 
 
 def link_field(name: str, url: str, qr_code: str) -> Field:
-    """A link to copy. `qr_code`: image as a data URI."""
+    """A link to copy. `qr_code`: image as a data URI, or empty."""
     return {"name": name, "type": "link", "value": url, "image": qr_code}
 
 

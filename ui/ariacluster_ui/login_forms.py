@@ -31,6 +31,11 @@ MAX_FORM_BYTES = 64 * 1024
 
 SETTINGS = "/settings"
 
+WANTS_LOCK = "ariacluster_wants_lock"
+"""A cookie that leads the owner's link, which opens in another tab, to the form that the visitor has asked for."""
+
+WANTS_LOCK_S = 15 * 60
+
 
 class LoginForms:
     """The handlers of the forms. NiceGUI adds the prefix of a reverse proxy to their redirects."""
@@ -73,7 +78,11 @@ class LoginForms:
             return render(request, "link", error.status, error=translate(error.message))
         # The new cookie replaces the old one, and logging out would then miss the tabs of the old one.
         await self._logins.log_out(request)
-        return await self._with_cookie(request, session, RedirectResponse("/?owner", 303))
+        response = RedirectResponse("/?owner", 303)
+        if WANTS_LOCK in request.cookies:
+            response = RedirectResponse(LOCK, 303)
+            response.delete_cookie(WANTS_LOCK, httponly=True)
+        return await self._with_cookie(request, session, response)
 
     async def _logout(self, request: Request) -> Response:
         await self._logins.log_out(request)
@@ -111,7 +120,10 @@ class LoginForms:
             return render(request, "lock", error.status, error=translate(error.message))
 
     def _owner_page(self, request: Request, status: int) -> Response:
-        return render(request, "owner", status, node=self._store.node_name)
+        error = t("owner.not_yet") if "continued" in request.query_params else ""
+        response = render(request, "owner", status, node=self._store.node_name, error=error)
+        response.set_cookie(WANTS_LOCK, "1", max_age=WANTS_LOCK_S, httponly=True, samesite="lax")
+        return response
 
     async def _lock_as_owner(self, request: Request, form: dict[str, str]) -> Response:
         """Show the members, or lock the cluster if the form confirms them."""

@@ -1,5 +1,6 @@
 """Commands that change tasks: those with given names, or all that match a filter."""
 
+import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Annotated, Any, NamedTuple
@@ -41,7 +42,7 @@ from ariacluster.cli.task_selection import (
     with_selection,
 )
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict
+from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.task import ATTENTION, HERE, PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.problems import error_from
@@ -52,6 +53,9 @@ from ariacluster.units import format_count, format_size, plural
 TargetOption = Annotated[
     str, typer.Option("--to", metavar="NODE", help="The target node.", autocompletion=complete_nodes)
 ]
+
+IgnoredYesOption = Annotated[bool, typer.Option("--yes", "-y", hidden=True)]
+"""For commands that lose nothing, and so never ask. Scripts may still pass it."""
 
 MAX_SHOWN = 10
 """Number of failed tasks that a bulk action lists one by one."""
@@ -114,18 +118,18 @@ def add_to(app: typer.Typer) -> None:
 
 
 @with_selection()
-async def pause(invocation: Invocation, selection: Selection, yes: YesOption = False) -> int:
+async def pause(invocation: Invocation, selection: Selection, yes: IgnoredYesOption = False) -> int:
     """Pause downloads.
 
     They keep their partial files, and others take their slots. `--all` pauses all of them.
     """
-    return await _run_action(invocation, PAUSE, selection, yes)
+    return await _run_action(invocation, PAUSE, selection, yes=True)
 
 
 @with_selection()
-async def resume(invocation: Invocation, selection: Selection, yes: YesOption = False) -> int:
+async def resume(invocation: Invocation, selection: Selection, yes: IgnoredYesOption = False) -> int:
     """Resume paused downloads."""
-    return await _run_action(invocation, RESUME, selection, yes)
+    return await _run_action(invocation, RESUME, selection, yes=True)
 
 
 @with_selection()
@@ -484,10 +488,19 @@ async def login(
         )
         if not selection.names:
             _check_one_server((await client.tasks_by_id(targets)).values())
-        password = ask_secret(f"Password of {user}: ") if user and targets else ""
+        password = _ask_password(user) if user and targets else ""
         request = TrustRequest(hosts=hosts or [], user=user, password=password, headers=header or [])
         arguments = ARGUMENTS | {"user": "--user", "options": "--host"}
         return await _change_each(output, targets, lambda ref: client.trust(ref, request), arguments)
+
+
+def _ask_password(user: str) -> str:
+    password = ask_secret(f"Password of {user}: ")
+    if not password and not sys.stdin.isatty():
+        raise InvalidInput(
+            "There is no password on stdin. Run the command in a terminal, or add `< FILE` with the password in that file."
+        )
+    return password
 
 
 def _check_one_server(tasks: Iterable[TaskResource]) -> None:

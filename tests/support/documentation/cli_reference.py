@@ -28,7 +28,8 @@ ariacluster --completion fish > ~/.config/fish/completions/ariacluster.fish
 
 A `NAME` is a name from `ariacluster ls`, an id, or the first digits of an id. If a name matches several downloads, the
 command changes nothing and lists their ids. A command with `NAME… | FILTER` takes several names, `-` to read them from
-standard input, or the options below. With a filter, a command that changes something asks first; `--yes` skips the question.
+standard input, or the options below. With a filter, a command that changes something asks first, except `pause` and
+`resume`; `--yes` skips the question.
 """
 
 AFTER = """

@@ -27,10 +27,10 @@ async def test_bulk_action_changes_matching_tasks(site: ServedSite, run: Run) ->
     ran = await run("retry", "--tag", "a=b", "--yes")
     assert (ran.code, ran.out, ran.err) == (0, "1 download queued again.\n", "")
     assert states(site) == ["failed", "pending", "pending", "completed"]
-    ran = await run("pause", "--all", "-y", "-o", "json")
+    ran = await run("pause", "--all", "-o", "json")
     assert msgspec.json.decode(ran.out, type=BulkResult).done_count == 2
     assert states(site) == ["failed", "paused", "paused", "completed"]
-    assert (await run("resume", "--search", "FILE-3", "--yes")).code == 0
+    assert (await run("resume", "--search", "FILE-3")).code == 0
     assert states(site) == ["failed", "paused", "pending", "completed"]
     assert (await run("rm", "--status", "failed,completed", "--yes")).out == "2 downloads removed.\n"
     assert len(site.tasks()) == 2

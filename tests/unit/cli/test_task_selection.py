@@ -164,3 +164,15 @@ async def test_login_with_a_filter_goes_to_one_server_only(site: ServedSite, run
     assert ran.code == 1 and "a.example, b.example" in ran.err
     assert (await run("login", "--search", "a.example", "--header", "Cookie: a=b", "--yes")).code == 0
     assert [task.status for task in site.tasks()] == ["pending", "failed"]
+
+
+async def test_ls_names_the_login_command_which_refuses_an_empty_stdin(
+    site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    [task] = await site.put("pending")
+    await site.fail(task, "failure.login")
+    assert "ariacluster login NAME --user USER" in " ".join((await run("ls")).out.split())
+    monkeypatch.setattr(sys, "stdin", io.StringIO(""))
+    ran = await run("login", task, "--user", "ann")
+    assert ran.code != 0 and "no password on stdin" in ran.err
+    assert [task.status for task in site.tasks()] == ["failed"]

@@ -260,13 +260,21 @@ class TestListActions:
         await cluster.site.commit(Cancel(one))
         await until(lambda: any('"status":"canceled"' in code for code in visitor.scripts), "the next event is shown")
 
-    async def test_unchanged_tasks_are_reported_with_the_reason(self, cluster: BusySite, visitor: Visitor) -> None:
+    async def test_tasks_that_an_action_does_not_apply_to_are_skipped(
+        self, cluster: BusySite, visitor: Visitor
+    ) -> None:
         await show(visitor)
         done, running = cluster.ids("completed")[0], cluster.ids("downloading")[0]
         await run(visitor, "pause", [done, running])
         await visitor.toast("1 download paused")
-        error = await visitor.toast("1 not changed:")
-        assert error["tone"] == "error" and "is completed" in error["text"]
+        await run(visitor, "pause", [done])
+        await visitor.toast("None of these downloads can be paused")
+        assert not any("not changed" in code for code in visitor.scripts)
+
+    async def test_question_names_a_single_download(self, cluster: BusySite, visitor: Visitor) -> None:
+        await show(visitor)
+        await run(visitor, "delete", [done := cluster.ids("completed")[0]])
+        assert name_of(cluster.state.tasks[done]) in (await visitor.shown(Dialog)).props["heading"]
 
     async def test_failed_action_is_finished(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)

@@ -11,7 +11,7 @@ from ariacluster.units import format_size
 from ariacluster_ui.dialog import checkbox_field, open_dialog
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout, Undo
-from ariacluster_ui.presenters.allowed_actions import ACTIONS, first_reason
+from ariacluster_ui.presenters.allowed_actions import ACTIONS, refusals
 from ariacluster_ui.store import Store
 
 MAX_IDS = 5000
@@ -76,7 +76,8 @@ class OneTask(NamedTuple):
         size = format_size(self.task.stored_bytes)
         nodes = ", ".join(place.node.name for place in places) or self.task.node_name
         text = t(f"{key}.{text}", size=size, node=nodes, others=", ".join(self.task.spared_keepers))
-        return Confirmation(t(key), text, t(f"{key}.yes"), t("task.ask.no"), self.task.stored_bytes, self)
+        heading = t(key, name=self.task.name)
+        return Confirmation(heading, text, t(f"{key}.yes"), t("task.ask.no"), self.task.stored_bytes, self)
 
 
 class ManyTasks(NamedTuple):
@@ -108,8 +109,9 @@ class ManyTasks(NamedTuple):
         for part in self.filters:
             result = await store.client.bulk_action(request, part, **values)
             changed += result.done
-            unchanged += result.refused_count
-            reason = reason or first_reason(result)
+            refused, first_reason = refusals(result)
+            unchanged += refused
+            reason = reason or first_reason
         return Result(ManyTasks.with_ids(changed) if changed else None, unchanged, reason)
 
     def done_text(self, action: str) -> str:
@@ -120,7 +122,7 @@ class ManyTasks(NamedTuple):
         if action in ("remove", "delete"):
             parts, preview = await store.client.preview_deletion(self.filters)
             size = preview.freed_bytes
-            deletable = self._replace(filters=parts, spared=(preview.refused_count, first_reason(preview)))
+            deletable = self._replace(filters=parts, spared=refusals(preview))
         text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(size))
         return Confirmation(t(key, n=n), text, t(f"{key}.yes", n=n), t("tasks.ask.no", n=n), size, deletable)
 

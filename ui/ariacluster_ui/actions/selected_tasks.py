@@ -34,7 +34,7 @@ class ListActions(TaskActions):
             await self._run_on_all(name, view)
         elif not ids:
             return
-        elif not action.bulk or (len(ids) == 1 and (action.form or name == "cancel")):
+        elif not action.bulk or (len(ids) == 1 and (action.form or name in ("cancel", "delete"))):
             await self._open_dialog(name, ids[0])
         elif action.form:
             self._open_form(name, ManyTasks.with_ids(ids))
@@ -72,6 +72,8 @@ class ListActions(TaskActions):
         async def report(result: Result) -> None:
             if result.changed is not None:
                 self._layout.toast(result.changed.done_text(action), tone="ok")
+            elif not result.unchanged:
+                self._layout.toast(t(f"tasks.nothing.{action}"))
             self.show_unchanged(result)
             await self.on_change()
 

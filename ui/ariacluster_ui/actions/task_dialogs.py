@@ -13,6 +13,7 @@ from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, forma
 from ariacluster.domain.task import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.domain.url_parser import split
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LiveResource, TaskResource
@@ -180,8 +181,16 @@ class TaskDialogs(TaskActions):
                 return
             lifetime = str(values.get("lifetime"))
             link = await client.share(task.id, ShareRequest(file=file, expires_in=LINK_LIFETIMES[lifetime]))
-            fields = [link_field("link", link.url, segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2))]
-            heading, text = t("task.share.ready"), t(f"task.share.until.{lifetime}")
+            host = split(link.url).host
+            if host == "localhost" or contains(LOOPBACK, host):
+                qr_code, advice = "", t("task.share.loopback")
+            else:
+                qr_code, advice = (
+                    segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2),
+                    t("task.share.scan"),
+                )
+            fields = [link_field("link", link.url, qr_code)]
+            heading, text = t("task.share.ready"), f"{t(f'task.share.until.{lifetime}')} {advice}"
             with self._layout.client.content:
                 open_dialog(heading, text, fields=fields)
 
@@ -273,7 +282,7 @@ class TaskDialogs(TaskActions):
             select_field("sync_every", t("sync.every"), str(every), interval_options(every)),
             checkbox_field("sync_replaces", t("sync.replaces"), bool(sync and sync.replaces)),
         ]
-        open_dialog(t("task.do.edit_schedule"), t("sync.help"), action=t("save"), submit=submit, fields=fields)
+        open_dialog(t("folder.sync", name=task.name), t("sync.help"), action=t("save"), submit=submit, fields=fields)
 
     def choose_files(self, live: LiveResource) -> None:
         """Change which files of a torrent are downloaded."""

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.task import ATTENTION, INTACT
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter
@@ -164,7 +165,14 @@ def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:
     )
 
 
-def first_reason(result: BulkResult) -> str:
-    """Return why a task was not changed, if any was not."""
-    reasons = (translate(error_from(item.problem).message) for item in result.refused if item.problem is not None)
-    return next(reasons, "")
+def refusals(result: BulkResult) -> tuple[int, str]:
+    """Return how many tasks have refused an action, and the first reason. Those whose status it doesn't apply to are skipped.
+
+    The node lists only the first refusals. If it lists nothing but skipped tasks, the others count as skipped, too.
+    """
+    errors = [error_from(item.problem) for item in result.refused if item.problem is not None]
+    reasons = [error.message for error in errors if not isinstance(error, InvalidTransition)]
+    if not reasons:
+        return 0, ""
+    skipped = len(errors) - len(reasons)
+    return result.refused_count - skipped, translate(reasons[0])

@@ -72,7 +72,7 @@ export default {
           <label v-for="o in f.options" :key="o.value" :class="['ac-choice', values[f.name] === o.value && 'ac-selected']">
             <input type="radio" :name="f.name" :value="o.value" v-model="values[f.name]"><span><b>{{ o.label }}</b><small v-if="o.help">{{ o.help }}</small></span></label>
         </fieldset>
-        <div v-else-if="f.type === 'link'" class="ac-link-field"><img :src="f.image" :alt="t('task.share.qr')">
+        <div v-else-if="f.type === 'link'" class="ac-link-field"><img v-if="f.image" :src="f.image" :alt="t('task.share.qr')">
           <a class="ac-mono" :href="f.value" target="_blank" rel="noopener">{{ f.value }}</a>
           <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
         <div v-else-if="f.type === 'copy'" class="ac-copy-field"><p v-if="f.help" class="ac-muted">{{ f.help }}</p><code class="ac-code">{{ f.value }}</code>

@@ -1,4 +1,4 @@
-// A menu behind a button. Items: {id, text, icon, danger, href, disabled, separator}; `separator`: with a line above.
+// A menu behind a button. Items: {id, text, help, icon, danger, href, disabled, separator}; `separator`: with a line above.
 import { Icon } from "ariacluster/controls/icon.js";
 
 let openMenu = null;
@@ -75,7 +75,7 @@ export const Menu = {
   <div v-if="shown" ref="list" role="menu" class="ac-menu-list" :style="position" @keydown="onKey">
     <template v-for="i in items" :key="i.id"><hr v-if="i.separator">
       <a v-if="i.href" role="menuitem" tabindex="-1" :href="i.href" target="_blank" rel="noopener" @click="close()"><Icon :name="i.icon"/>{{ i.text }}</a>
-      <button v-else type="button" role="menuitem" tabindex="-1" :class="i.danger && 'ac-danger'" :aria-disabled="i.disabled ? 'true' : null" @click="pick(i)"><Icon :name="i.icon"/>{{ i.text }}</button>
+      <button v-else type="button" role="menuitem" tabindex="-1" :class="i.danger && 'ac-danger'" :aria-disabled="i.disabled ? 'true' : null" :title="i.help" @click="pick(i)"><Icon :name="i.icon"/>{{ i.text }}</button>
     </template>
   </div>
 </div>`,

@@ -63,7 +63,7 @@ export default {
     <div class="ac-kpi-sparkline" aria-hidden="true"><svg class="ac-sparkline" viewBox="0 0 200 66" preserveAspectRatio="none" :style="{'--tone': speed.direction === 'down' ? 'var(--ac-accent)' : 'var(--ac-up)'}">
       <path :d="speed.line.line"/><path class="ac-area" :d="speed.line.area"/></svg></div>
   </div>
-  <div class="ac-card ac-kpi">
+  <div class="ac-card ac-kpi" :title="t('kpi.slots_help')">
     <div class="ac-kpi-name"><Icon name="zap"/>{{ t('kpi.active') }}</div>
     <div class="ac-kpi-number">{{ count(summary.slots_used) }}<small>{{ t('kpi.of_slots', {n: summary.slots_total || 0}) }}</small></div>
     <div class="ac-bar" role="img" :aria-label="t('kpi.slots_used', {used: summary.slots_used || 0, n: summary.slots_total || 0})"><i :style="{width: (summary.slots_total ? 100 * summary.slots_used / summary.slots_total : 0) + '%'}"></i></div>

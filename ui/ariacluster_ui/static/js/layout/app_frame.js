@@ -134,7 +134,7 @@ export default {
       </a>
     </nav>
     <div class="ac-sidebar-footer">
-      <button class="ac-nav ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" :title="slowText" @click="$emit('slow')"><Icon name="gauge"/><span>{{ t('slow.mode') }}</span><small v-if="summary.speed_limit">{{ format.speed(summary.speed_limit) }}</small></button>
+      <button class="ac-nav ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" :title="slowText" @click="$emit('slow')"><Icon name="gauge"/><span>{{ t('slow.mode') }}</span><small v-if="summary.slow_mode && summary.speed_limit">{{ format.speed(summary.speed_limit) }}</small></button>
       <button v-if="summary.mode === 'locked'" class="ac-nav" type="button" :title="t('account.log_out')" @click="logOut"><Icon name="log-out"/><span>{{ t('account.log_out') }}</span></button>
       <a v-if="summary.node" class="ac-connected-node" :href="url('/nodes/' + summary.node.id)">
         <i :class="'ac-dot ac-dot-' + (connected ? clusterTone() : 'error')"></i>

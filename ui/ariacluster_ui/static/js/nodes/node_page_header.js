@@ -57,7 +57,7 @@ export default {
     <div class="ac-node-header-actions">
       <a class="ac-button" :href="largestFilesUrl(view.name)"><Icon name="folder"/>{{ t('task.files') }}</a>
       <button v-if="view.status === 'draining'" type="button" class="ac-button" @click="run('undrain')"><Icon name="play"/>{{ t('node.undrain') }}</button>
-      <button v-else type="button" class="ac-button" :disabled="view.offline" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
+      <button v-else type="button" class="ac-button" :disabled="view.offline" :title="t('node.drain_help')" @click="run('drain')"><Icon name="inbox"/>{{ t('node.drain') }}</button>
       <button type="button" class="ac-button" :disabled="view.offline" @click="run('limits')"><Icon name="sliders-horizontal"/>{{ t('node.limits') }}</button>
       <Menu :items="menu" :label="t('node.menu', {name: view.name})" @pick="run"/>
     </div>

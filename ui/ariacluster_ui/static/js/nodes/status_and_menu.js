@@ -24,7 +24,7 @@ export function nodeActions(node, ownPage) {
   const items = [];
   if (!ownPage) items.push({ id: "open", icon: "arrow-right", text: t("node.open") });
   if (node.status === "draining") items.push({ id: "undrain", icon: "play", text: t("node.undrain") });
-  else items.push({ id: "drain", icon: "inbox", text: t("node.drain"), disabled });
+  else items.push({ id: "drain", icon: "inbox", text: t("node.drain"), help: t("node.drain_help"), disabled });
   items.push({ id: "limits", icon: "sliders-horizontal", text: t("node.limits"), disabled });
   if (node.role === "voter" && !node.leader)
     items.push({ id: "make_leader", icon: "crown", text: t("node.make_leader"), disabled });
@@ -92,7 +92,7 @@ export const LoadBars = {
 export const Slots = {
   props: { node: Object, maxBars: { type: Number, default: 16 } },
   setup: () => ({ t }),
-  template: `<span class="ac-slots" role="img" :aria-label="t('kpi.slots_used', {used: node.used, n: node.slots})" :title="t('kpi.slots_used', {used: node.used, n: node.slots})"><template v-if="node.slots <= maxBars"><i v-for="slot in node.slots" :key="slot" :class="slot <= node.used && 'ac-used'" :style="{'--node': node.fill}"></i></template><span class="ac-num">{{ node.used }}/{{ node.slots }}</span></span>`,
+  template: `<span class="ac-slots" role="img" :aria-label="t('kpi.slots_used', {used: node.used, n: node.slots})" :title="t('kpi.slots_used', {used: node.used, n: node.slots}) + '. ' + t('kpi.slots_help')"><template v-if="node.slots <= maxBars"><i v-for="slot in node.slots" :key="slot" :class="slot <= node.used && 'ac-used'" :style="{'--node': node.fill}"></i></template><span class="ac-num">{{ node.used }}/{{ node.slots }}</span></span>`,
 };
 
 export const SpeedLine = {
