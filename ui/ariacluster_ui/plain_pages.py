@@ -19,8 +19,9 @@ _templates = Environment(
 
 def render(request: HTTPConnection, name: str, status: int = 200, /, **values: Any) -> HTMLResponse:
     """Return the page of a template. The value `error` is a sentence that appears below the heading."""
+    language = i18n.language.get()
     page = _templates.get_template(f"{name}.html").render(
-        values, t=i18n.t, language=i18n.language.get(), assets=assets, prefix=prefix_of(request)
+        values, t=i18n.t, texts=i18n.TEXTS[language], language=language, assets=assets, prefix=prefix_of(request)
     )
     return HTMLResponse(page, status, HEADERS)
 

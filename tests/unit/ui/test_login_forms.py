@@ -1,12 +1,14 @@
-"""The answer to a lock that not every member has confirmed."""
+"""The form that locks the cluster, and its answer if not every member has confirmed the lock."""
 
 import pytest
 from starlette.requests import Request
 
 from ariacluster.client.client import NodeClient
+from ariacluster.protocol.access import LockPlanResource, LockSetting
 from ariacluster_node.lock import service
 from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.logins import Logins
+from ariacluster_ui.plain_pages import render
 from ariacluster_ui.push import Publisher
 from ariacluster_ui.store import Store, credential
 from tests.support.fakes.served_site import served_site
@@ -29,3 +31,10 @@ async def test_unconfirmed_lock_logs_in_and_names_the_member(monkeypatch: pytest
         )
     assert "Set-Cookie" in response.headers
     assert b"not confirmed by gamma" in bytes(response.body)
+
+
+def test_lock_form_names_settings_as_the_settings_page_does() -> None:
+    settings = [LockSetting(name=name, value="desk", reset=True) for name in ("deliver_to", "rpc_options.dir")]
+    plan = LockPlanResource(locked=False, members=[], notify=[], settings=settings, tokens=[], confirm="")
+    page = bytes(render(Request({"type": "http", "headers": []}), "lock", plan=plan).body)
+    assert b"Save to: " in page and b"rpc_options.dir: " in page
