@@ -151,7 +151,8 @@ async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None
         await watched.open(f"/downloads/{waiting['id']}")
         await expect(page.locator(".ac-task-status")).to_contain_text(f"Downloaded. Waiting for {nas.name}")
         await expect(page.get_by_role("link", name="Download", exact=True)).to_be_visible()
-        await page.get_by_role("button", name="Keep it here").click()
+        await page.get_by_role("button", name=f"Keep it on {first.name}").click()
+        await expect(page.get_by_text(f"disk.iso stays on {first.name}")).to_be_visible()
         await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
 
         await page.get_by_role("button", name="Add downloads").click()

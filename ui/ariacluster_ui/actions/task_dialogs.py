@@ -73,8 +73,10 @@ class TaskDialogs(TaskActions):
         elif action in ("sync", "replace_changed"):
             await self.sync(task, replace=action == "replace_changed")
         elif action == "keep_here":
+            holder = task.locations[0].node.name if task.locations else task.node_name
+            done = t("task.done.keep_here", name=task.name, node=holder)
             with self._layout.showing_errors():
-                await self._finish(keep_here(self._layout.store.client, task), t("task.done.keep", name=task.name))
+                await self._finish(keep_here(self._layout.store.client, task), done)
         elif action == "accept_skipped":
             self.accept_skipped(task)
         elif action == "exclude_failed":

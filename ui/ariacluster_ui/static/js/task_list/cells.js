@@ -29,6 +29,9 @@ export function deliveryText({ delivery }) {
   return t(delivery.waits ? "task.delivery.waits" : "task.delivery.runs", { nodes });
 }
 
+// The label of an action. It may name the node that has the files, which need not be the one that serves this page.
+export const actionText = (action, task) => t(`task.do.${action}`, { node: nodeName(task?.copies[0]?.node) });
+
 export function statusPill(task, icon, tone) {
   if (isStranded(task)) return { icon: "cloud-off", tone: "warn", text: t("tasks.stranded") };
   if (isLost(task)) return { icon: "triangle-alert", tone: "error", text: t("files.missing") };
@@ -106,6 +109,7 @@ export const TaskRow = {
   methods: {
     t,
     url,
+    actionText,
     nodeColor,
     awayText,
     isAway,
@@ -129,6 +133,6 @@ export const TaskRow = {
   <ProgressCells :task="task" :tone="pill.tone" :minute="minute" :shows-age="showsAge"/>
   <span role="cell" class="ac-td-node"><NodeChip v-if="task.node" :id="task.node" link/></span>
   <span role="cell" class="ac-td-size ac-right ac-num">{{ task.total ? totalSize(task) : '—' }}</span>
-  <span role="cell" class="ac-td-actions"><a v-if="fileLink" class="ac-icon-button" download :href="fileLink" :aria-label="t('files.download') + ': ' + task.name" :title="t('files.download')" @click.stop.prevent="saveFiles(fileLink)"><Icon name="download"/></a><button v-else-if="isAway(task)" type="button" class="ac-icon-button" disabled :aria-label="t('files.download') + ': ' + task.name" :title="awayText(task)"><Icon name="download"/></button><button v-if="action" type="button" class="ac-icon-button" :aria-label="t('task.do.' + action) + ': ' + task.name" :title="t('task.do.' + action)" @click.stop="$emit('action', action)"><Icon :name="actionIcon"/></button><button type="button" class="ac-icon-button ac-desktop-only" :aria-label="t('task.do.remove') + ': ' + task.name" :title="t('task.do.remove')" @click.stop="$emit('action', 'remove')"><Icon name="list-x"/></button><button type="button" class="ac-icon-button" aria-haspopup="menu" :aria-label="t('tasks.menu', {name: task.name})" @click.stop="$emit('menu', $event)"><Icon name="ellipsis-vertical"/></button></span>
+  <span role="cell" class="ac-td-actions"><a v-if="fileLink" class="ac-icon-button" download :href="fileLink" :aria-label="t('files.download') + ': ' + task.name" :title="t('files.download')" @click.stop.prevent="saveFiles(fileLink)"><Icon name="download"/></a><button v-else-if="isAway(task)" type="button" class="ac-icon-button" disabled :aria-label="t('files.download') + ': ' + task.name" :title="awayText(task)"><Icon name="download"/></button><button v-if="action" type="button" class="ac-icon-button" :aria-label="actionText(action, task) + ': ' + task.name" :title="actionText(action, task)" @click.stop="$emit('action', action)"><Icon :name="actionIcon"/></button><button type="button" class="ac-icon-button ac-desktop-only" :aria-label="t('task.do.remove') + ': ' + task.name" :title="t('task.do.remove')" @click.stop="$emit('action', 'remove')"><Icon name="list-x"/></button><button type="button" class="ac-icon-button" aria-haspopup="menu" :aria-label="t('tasks.menu', {name: task.name})" @click.stop="$emit('menu', $event)"><Icon name="ellipsis-vertical"/></button></span>
 </div>`,
 };

@@ -18,7 +18,7 @@ import { downloadUrl, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
 import { ColumnHeaders } from "ariacluster/task_list/header_row.js";
 import { keyboardControl } from "ariacluster/task_list/keyboard_shortcuts.js";
-import { TaskRow } from "ariacluster/task_list/cells.js";
+import { TaskRow, actionText } from "ariacluster/task_list/cells.js";
 import { TaskToolbar } from "ariacluster/task_list/filter_bar.js";
 import { listAppearance } from "ariacluster/task_list/view_menu.js";
 
@@ -174,7 +174,7 @@ export default {
       const { task, bulk, besideBar } = this.menu;
       if (bulk) return shortened(this.bulkItems.filter((item) => !(besideBar && this.barItems.includes(item))));
       const fileActions = [downloadUrl(task) && "download", viewUrl(task) && "open"].filter(Boolean);
-      return shortened(this.itemsOf(task.actions, fileActions));
+      return shortened(this.itemsOf(task.actions, fileActions, task));
     },
     // A retry doesn't help these.
     withoutTarget: ({ rows }) => rows.filter((task) => task.attention === "no_target").map((task) => task.id),
@@ -208,13 +208,13 @@ export default {
         task.actions.includes(action),
       );
     },
-    itemsOf(actions, fileActions) {
+    itemsOf(actions, fileActions, task) {
       const shortcuts = { pause: "P", resume: "P", remove: t("key.delete") };
       const forFiles = fileActions.map((id) => ({ id, icon: FILE_ACTIONS[id].icon, text: t(`files.${id}`) }));
       const items = actions.map((id) => ({
         id,
         icon: this.actions[id].icon,
-        text: t(`task.do.${id}`),
+        text: actionText(id, task),
         key: shortcuts[id],
         danger: id === "remove" || id === "delete",
         separator: id === "remove",

@@ -18,7 +18,7 @@ import { copyAndConfirm } from "ariacluster/controls/copyable.js";
 import { targetName } from "ariacluster/controls/save_to.js";
 import { CopiesCard, awayText, downloadUrl, isLost, isViewable, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
-import { deliveryText, groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
+import { actionText, deliveryText, groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
 import { FileRow } from "ariacluster/task_page/file_row.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
@@ -141,7 +141,7 @@ export default {
       const actions = this.otherActions.filter((id) => !this.visibleActions.includes(id));
       return actions.map((id) => ({
         id,
-        text: t(`task.do.${id}`),
+        text: actionText(id, this.task),
         icon: this.icons[id],
         danger: id === "remove" || id === "delete",
         separator: id === "remove",
@@ -251,6 +251,7 @@ export default {
     duration: format.duration,
     dateTime: format.dateTime,
     age: (at) => format.age(Math.max(0, state.now - at)),
+    actionText,
     deliveryText,
     groupProgress,
     isLost,
@@ -276,7 +277,7 @@ export default {
         <a v-if="fileLink" class="ac-button ac-primary" download :href="fileLink" @click.prevent="saveFiles(fileLink)"><Icon name="download"/>{{ t(task.group || task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
         <button v-else-if="away" type="button" class="ac-button" disabled><Icon name="download"/>{{ t('files.download') }}</button>
         <a v-if="viewLink" class="ac-button" target="_blank" :href="viewLink"><Icon name="eye"/>{{ t('files.open') }}</a>
-        <button v-for="action in visibleActions" :key="action" type="button" :class="['ac-button', ['remove', 'delete'].includes(action) && 'ac-danger']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button>
+        <button v-for="action in visibleActions" :key="action" type="button" :class="['ac-button', ['remove', 'delete'].includes(action) && 'ac-danger']" @click="run(action)"><Icon :name="icons[action]"/>{{ actionText(action, task) }}</button>
         <Menu v-if="menu.length" :items="menu" :label="t('task.menu')" @pick="run"/></span>
     </div>
     <div class="ac-task-status">
