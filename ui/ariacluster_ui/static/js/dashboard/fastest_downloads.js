@@ -4,9 +4,10 @@ import { Icon, NodeChip, format, sparkline, state, t, url } from "ariacluster";
 export default {
   components: { Icon, NodeChip },
   computed: {
-    others() {
+    delivering: () => state.summary.tasks_by_status?.delivering,
+    others({ delivering }) {
       const { downloading = 0, paused } = state.summary.tasks_by_status ?? {};
-      const counts = { more: downloading - state.fastest.length, waiting: state.summary.tasks_waiting, paused };
+      const counts = { more: downloading - state.fastest.length, waiting: state.summary.tasks_waiting, delivering, paused };
       return Object.entries(counts)
         .filter(([, n]) => n > 0)
         .map(([name, n]) => t(`fastest.${name}`, { n }))
@@ -33,6 +34,8 @@ export default {
       <NodeChip v-if="r.node" :id="r.node"/>
     </a></li>
   </ul>
+  <div v-else-if="delivering" class="ac-empty"><Icon name="arrow-right"/><b>{{ t('fastest.undelivered', {n: delivering}) }}</b>
+    <a class="ac-button" :href="url('/downloads?show=delivering')">{{ t('fastest.show_undelivered') }}</a></div>
   <div v-else class="ac-empty"><Icon name="download"/><b>{{ t('fastest.idle') }}</b></div>
 </section>`,
 };
