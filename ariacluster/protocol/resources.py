@@ -48,7 +48,8 @@ class BatchResult(msgspec.Struct, frozen=True, kw_only=True):
 
 class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     """`done`: ids of the changed tasks. `refused`: the reasons for up to 100 others. The counts include all tasks.
-    `freed_bytes`: size of the deleted files."""
+    `freed_bytes`: size of the deleted files. A retry of those that need attention also lists as `refused` the retried ones
+    that still need it."""
 
     done_count: int
     refused_count: int

@@ -78,7 +78,8 @@ class BulkActions:
         if selector.selects_all:
             raise InvalidInput("request.no_filter", field="matching")
         run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
-        if request.action == "retry" and selector.attention:
+        retries_troubled = request.action == "retry" and selector.attention
+        if retries_troubled:
             run = self._retry_troubled
         done: list[str] = []
         found = await self._task_query.matching(selector)
@@ -110,6 +111,12 @@ class BulkActions:
                 refused_count += 1
                 if len(refused) < MAX_REPORTED:
                     refused.append(BatchItem(id=task_id, problem=problem_of(refusal)))
+        # A retried task can have a second trouble behind the first, such as a target that is gone. It is in both lists.
+        remaining = self._advice(done) if retries_troubled else {}
+        for task_id, advice in remaining.items():
+            refused_count += 1
+            if len(refused) < MAX_REPORTED:
+                refused.append(BatchItem(id=task_id, problem=problem_of(advice)))
         return BulkResult(
             done_count=len(done),
             refused_count=refused_count,
@@ -130,8 +137,6 @@ class BulkActions:
         advice = self._advice(task_ids)
         retried = [task_id for task_id in task_ids if task_id not in advice]
         outcomes = dict(zip(retried, await self._propose("retry", retried), strict=True))
-        # A task can have a second trouble behind the first, such as a target that is gone.
-        advice |= self._advice(retried)
         return [advice.get(task_id) or outcomes[task_id] for task_id in task_ids]
 
     def _advice(self, task_ids: Sequence[str]) -> dict[str, AriaClusterError]:

@@ -167,7 +167,7 @@ async def test_retry_helps_lost_and_failed_downloads_and_advises_on_the_others(h
 
     result = await home.services.bulk_actions.run_action(BulkRequest(action="retry", matching=NEEDS_ATTENTION))
 
-    assert result.done == ["lost", "failed"]
+    assert result.done == ["lost", "lost-target", "failed"]
     advice = {item.id: item.problem.detail for item in result.refused if item.problem}
     assert "`ariacluster edit tagged --set-node any --set-tag disk=`" in advice["tagged"]
     assert "`ariacluster login login --user NAME`" in advice["login"]

@@ -11,8 +11,10 @@ from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import selector
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult, Paths
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import GroupResource, TaskFileResource, TaskFilesResource, TaskResource
+from ariacluster.protocol.resources import BulkResult, GroupResource, TaskFileResource, TaskFilesResource, TaskResource
 from ariacluster_node.groups.preview import Tree
+from ariacluster_ui.actions import save_to
+from ariacluster_ui.actions.confirm_and_undo import ManyTasks
 from ariacluster_ui.actions.submit_downloads import add_hub_files
 from ariacluster_ui.pages.group_files import GroupFiles
 from ariacluster_ui.presenters.groups import Choice, choices_of, narrow_patterns, replace_action, result_text
@@ -149,3 +151,13 @@ async def test_files_on_the_hub_become_groups_among_other_links() -> None:
 async def test_files_of_a_quantization_are_left_out_by_exclude() -> None:
     rows = await choices(["m.gguf", "mmproj-F16.gguf"])
     assert narrow_patterns(rows, {rows[0].number}, [], [], may_include=False) == ([], ["mmproj-F16.gguf"])
+
+
+async def test_save_to_changes_and_counts_a_folder_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A copy makes a completed folder `delivering`, so it matches both requests."""
+    store, open_dialog, on_saved = MagicMock(), MagicMock(), AsyncMock()
+    store.client.bulk_action = AsyncMock(return_value=BulkResult(done_count=1, refused_count=0, done=["a"], refused=[]))
+    monkeypatch.setattr(save_to, "open_dialog", open_dialog)
+    save_to.ask_for_many(store, ManyTasks.with_ids(["a"]), on_saved)
+    await open_dialog.call_args.kwargs["submit"]({"deliver_to": "nas"})
+    assert (on_saved.call_args.args[0].changed.number, store.client.bulk_action.call_count) == (1, 1)

@@ -116,6 +116,17 @@ async def test_dashboard_retries_all_that_need_attention(cluster: BusySite, visi
     assert not cluster.ids("failed")
 
 
+async def test_retry_of_all_counts_a_download_that_needs_more_and_names_no_command(
+    cluster: BusySite, visitor: Visitor
+) -> None:
+    [task_id] = await cluster.site.put("pending", deliver_to="gone")
+    await cluster.site.fail(task_id, node=next(iter(cluster.site.nodes)))
+    await visitor.open("/")
+    await visitor.emit(NeedsAttention, "retry")
+    await visitor.toast("Retrying 1 download")
+    await visitor.toast("1 download needs more than a retry")
+
+
 class TestNodes:
     async def test_node_is_drained_after_confirmation_and_undo_reverts_it(
         self, cluster: BusySite, visitor: Visitor

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 from msgspec.structs import replace
 
+from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.units import format_size
@@ -24,6 +25,8 @@ class Result(NamedTuple):
     changed: "Target | None"
     unchanged: int = 0
     reason: str = ""
+    needs_more: bool = False
+    """The `unchanged` ones still need attention after a retry. The node's reasons name commands, and their pages have buttons."""
 
 
 class Confirmation(NamedTuple):
@@ -112,7 +115,8 @@ class ManyTasks(NamedTuple):
             refused, first_reason = refusals(result)
             unchanged += refused
             reason = reason or first_reason
-        return Result(ManyTasks.with_ids(changed) if changed else None, unchanged, reason)
+        needs_more = request == "retry" and any(ATTENTION in part.status for part in self.filters)
+        return Result(ManyTasks.with_ids(changed) if changed else None, unchanged, reason, needs_more)
 
     def done_text(self, action: str) -> str:
         return t(f"tasks.done.{action}", n=self.number)
@@ -146,7 +150,9 @@ class TaskActions:
 
     def show_unchanged(self, result: Result) -> None:
         """Tell the user how many tasks were not changed, and why."""
-        if result.unchanged:
+        if result.unchanged and result.needs_more:
+            self._layout.toast(t("tasks.need_more", n=result.unchanged), tone="error")
+        elif result.unchanged:
             self._layout.toast(t("tasks.unchanged", n=result.unchanged, reason=result.reason), tone="error")
 
     def _confirm(self, action: str, target: Target, question: Confirmation) -> None:

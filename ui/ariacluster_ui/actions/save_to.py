@@ -9,7 +9,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import TaskResource
-from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result
+from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, Target
 from ariacluster_ui.dialog import Field, open_dialog, radio_field, save_to_field, select_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.store import Store
@@ -91,10 +91,12 @@ def ask_for_many(store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Aw
         action = "move" if values.get("present") == REMOVE else "copy"
         # The finished ones come first, because the edit may complete a download.
         finished = await tasks.with_status("completed").run(store, action, node=target)
-        unfinished = await tasks.with_status(*UNFINISHED).run(store, "edit", changes=TaskPatch(deliver_to=target))
+        # A folder is unfinished again while it is copied, and must not be changed twice.
+        others = ManyTasks.with_ids(sorted(set(_ids_of(tasks)) - set(_ids_of(finished.changed))))
+        unfinished = await others.with_status(*UNFINISHED).run(store, "edit", changes=TaskPatch(deliver_to=target))
         await on_saved(_combined(finished, unfinished))
 
-    options = [(KEEP, t("save_to.many.keep"), ""), (REMOVE, t("save_to.many.remove"), t("save_to.remove_help"))]
+    options = [(KEEP, t("save_to.many.keep"), ""), (REMOVE, t("save_to.many.remove"), t("save_to.many.remove_help"))]
     fields = [
         save_to_field("", t("save_to.choose"), nodes_only=True),
         radio_field("present", t("save_to.many.present"), KEEP, options),
@@ -102,8 +104,11 @@ def ask_for_many(store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Aw
     open_dialog(t("save_to.many.title", n=tasks.number), action=t("save"), submit=submit, fields=fields)
 
 
+def _ids_of(tasks: Target | None) -> list[str]:
+    return [task_id for part in tasks.filters for task_id in part.ids] if isinstance(tasks, ManyTasks) else []
+
+
 def _combined(first: Result, second: Result) -> Result:
-    changed = [result.changed for result in (first, second) if isinstance(result.changed, ManyTasks)]
-    ids = [task_id for tasks in changed for part in tasks.filters for task_id in part.ids]
+    ids = _ids_of(first.changed) + _ids_of(second.changed)
     unchanged = first.unchanged + second.unchanged
     return Result(ManyTasks.with_ids(ids) if ids else None, unchanged, first.reason or second.reason)
