@@ -83,6 +83,9 @@ class CopyResources:
         first = locations[0]
         if first.status == CopyState.AWAY:
             return _reason_of(first)
+        if task.delivery_due or any(copy.job for copy in task.copies):
+            status = f"absence.{first.offline_reason or 'offline'}"
+            return message("copy.source_offline", node=first.node.name, status=status)
         return offline_message(first.node.name, first.offline_reason, first.last_seen)
 
     def _locations(self, task: Task, states: Sequence[CopyState]) -> list[LocationResource]:
@@ -97,9 +100,12 @@ class CopyResources:
 
     def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
         view, reason = self._nodes[member.id].view, ("" if copy.job else copy.error) or copy.damage
+        is_only_copy = not any(other.state in HAS_FILES for other in task.copies if other is not copy)
+        # The downloader of a group is surplus from the start. Until the delivery, it stores the files like any other.
+        is_leaving = copy.surplus and not (is_only_copy and task.delivery_due)
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)
-        elif copy.surplus and not reason and not any(one.state in HAS_FILES for one in task.copies if one is not copy):
+        elif is_leaving and is_only_copy and not reason:
             reason = "copy.last"
         kept = None if copy.surplus else copy.kept
         if kept and not reason:
@@ -120,14 +126,21 @@ class CopyResources:
             last_seen=None if view.online else last_seen(view, self._now),
             offline_reason=offline_reason(view),
             status=CopyState.AWAY if member.folder_away and copy.state in HAS_FILES else copy.state,
-            **text_fields("reason", reason),
-            surplus=copy.surplus,
+            **text_fields("reason", reason or self._pending_move(task, copy)),
+            surplus=is_leaving,
             in_doubt=copy.state is CopyState.STORED and bool(copy.damage),
             lost_files=list(copy.lost_files),
             kept_files=list(kept.paths) if kept else [],
             verifying=copy.verify,
             verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
         )
+
+    def _pending_move(self, task: Task, copy: Copy) -> str:
+        """Say that a move will delete this copy; empty if none will."""
+        for other in task.copies:
+            if other.replaces == copy.folder and other.folder in self._folders:
+                return message("copy.moving", node=self._folders[other.folder].node_for(task).name)
+        return ""
 
     def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
         """Return the jobs, and those that the leader is about to add, deliveries first."""

@@ -53,6 +53,13 @@ async def test_task_says_since_when_its_files_are_offline(site: FakeSite) -> Non
     assert [(place.node.name, place.online) for place in task.locations] == [("n", False)]
 
 
+async def test_queued_copy_says_that_it_waits_for_its_source(site: FakeSite) -> None:
+    site.clock.advance(3600)
+    site.report_from("m", "o")
+    task = await site.nodes["m"].task_actions.copy(A, site.nodes["o"].me)
+    assert {task.reason_code, *(transfer.reason_code for transfer in task.transfers)} == {"copy.source_offline"}
+
+
 async def test_only_delivery_of_completed_task_can_change(site: FakeSite) -> None:
     node = site.nodes["m"]
     assert (await node.task_actions.edit(A, TaskPatch(copies="all"))).copies == "all"

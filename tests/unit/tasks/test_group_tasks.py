@@ -155,6 +155,20 @@ async def test_group_is_settled_only_when_every_copy_is_whole(copies: str | int)
     assert (group.locations, len(group.damaged), group.delivering, group.can_retry_copies) == ([], 2, False, True)
 
 
+async def test_only_copy_of_a_group_is_not_leaving_while_it_waits_for_its_delivery() -> None:
+    site = await site_with_group()
+    await site.commit(*start(N), COMPLETE)
+    assert [(place.node.id, place.surplus, place.reason) for place in show(site).locations] == [(N, False, "")]
+
+
+@pytest.mark.parametrize("is_move", [True, False])
+async def test_copy_says_that_a_pending_move_will_delete_it(is_move: bool) -> None:
+    site = await site_with_group()
+    source, target = (site.nodes[name].me.folder for name in "mn")
+    await site.commit(*start(), COMPLETE, WantCopy(GROUP, target, CopyJob.USER, source if is_move else ""))
+    assert [place.reason_code for place in show(site).locations] == ["copy.moving" if is_move else ""]
+
+
 async def test_progress_is_that_of_the_delivery_once_all_files_are_downloaded() -> None:
     site = await site_with_group()
     await site.commit(*start(N), COMPLETE)
