@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
+from ariacluster.domain.task import Copy, CopyState
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.state.commands import (
     Assign,
@@ -140,10 +141,20 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
         return Note(kind, task, node=before.data_node or "")
     if kind not in NODE_KINDS:
         return Note(kind, task)
-    if kind is Kind.TASK_COMPLETED and task.copies and not task.copies[0].original:
-        folder = folders_of(members).get(task.copies[0].folder)
+    if kind is Kind.TASK_COMPLETED and task.copies and not (copy := _completing_copy(before, task)).original:
+        folder = folders_of(members).get(copy.folder)
         return Note(kind, task, node=folder.node_for(task).id if folder else "", detail=task.spec.deliver_to or "")
     return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")
+
+
+def _completing_copy(before: Task | None, task: Task) -> Copy:
+    """Return the copy whose arrival has completed a group's delivery, otherwise the best copy."""
+    if before and task.listing and before.state is TaskState.DELIVERING:
+        awaited = {copy.folder for copy in before.copies if copy.job}
+        for copy in task.copies:
+            if copy.folder in awaited and copy.state is CopyState.STORED and not copy.job:
+                return copy
+    return task.copies[0]
 
 
 def _detail(task: Task) -> str:

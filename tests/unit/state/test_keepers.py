@@ -29,6 +29,13 @@ def test_group_is_completed_once_its_last_keeper_has_it() -> None:
     assert (cluster.task.state, completions(cluster)) == (TaskState.COMPLETED, 1)
 
 
+def test_copy_of_a_group_is_recorded_with_the_node_that_got_it() -> None:
+    cluster = settled()
+    cluster.apply(COPY_TO_C)
+    cluster.report("c", arrived=True)
+    assert [entry.node for entry in cluster.state.history.entries if entry.kind is Kind.TASK_COMPLETED][-1] == "c"
+
+
 def test_folder_that_only_downloads_is_listed_but_no_keeper() -> None:
     cluster = GroupCluster()
     cluster.apply(c.Assign("t", 1, "b", ""))

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.messages import message, text_fields
-from ariacluster.protocol.resources import LocationResource, NamedId, ResultResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import GroupResource, LocationResource, NamedId, ResultResource, TaskResource, TransferResource
 from ariacluster_ui.presenters.allowed_actions import allowed_actions
 from ariacluster_ui.presenters.tasks import copy_rows, detail_row, list_row
 from tests.support.resources import completed, task
@@ -82,3 +82,13 @@ def test_lost_files_can_be_downloaded_again_from_their_page() -> None:
     lost = finished(locations=[], damaged=[DAMAGED], can_retry_copies=True)
     assert detail_row(lost)["advice"]["actions"] == ["redownload", "remove"]
     assert list_row(lost)["percent"] == 0
+
+
+def test_files_that_are_lost_with_their_node_are_on_no_node() -> None:
+    assert list_row(finished(locations=[], can_retry_copies=True, node_id="id-desk"))["node"] is None
+
+
+def test_folder_is_saved_to_the_missing_node_that_it_waits_for() -> None:
+    group = GroupResource(source="index", file_count=1, files_by_status={"completed": 1}, keepers=[NAS])
+    row = detail_row(finished(status="delivering", group=group, deliver_to_name="box"))
+    assert (row["deliver_to"], row["delivery"]["targets"]) == ("box", ["box"])

@@ -90,10 +90,12 @@ def short_row(task: TaskResource) -> dict[str, Any]:
         moving = [transfer for transfer in task.transfers if not transfer.reason]
         percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
         done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
+    # If the files have left the cluster with their node, the API names the downloader, which has nothing.
+    has_no_node = task.has_lost_files and not task.damaged
     return {
         "id": task.id,
         "name": task.name,
-        "node": task.node_id,
+        "node": None if has_no_node else task.node_id,
         "done": done,
         "total": task.total_bytes,
         "speed": speed,
@@ -125,6 +127,8 @@ def list_row(task: TaskResource) -> dict[str, Any]:
 
 def detail_row(task: TaskResource) -> dict[str, Any]:
     icon, tone = STATUS_ICONS.get(task.status, ("info", "plain"))
+    # While a folder waits for a node that is not in the cluster, its keepers only stand in for that.
+    lacks_target = task.status == "delivering" and not task.transfers
     return short_row(task) | {
         "status": task.status,
         "icon": icon,
@@ -137,7 +141,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "delivery": _delivery_row(task),
         "copies": copy_rows(task),
         "wanted_copies": task.copies,
-        "deliver_to": None if task.group else task.deliver_to_name,
+        "deliver_to": None if task.group and not lacks_target else task.deliver_to_name,
         "keepers": [node.name for node in task.group.keepers] if task.group else [],
         "advice": _advice(task),
         "file_choice": task.file_choice,
