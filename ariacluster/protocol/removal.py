@@ -53,7 +53,7 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
             size = format_size(lost.total_bytes)
             effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))
         if self.settings:
-            effects.append(message("remove.settings", node=name, n=len(self.settings), names=self.settings))
+            effects.append(message("remove.settings", node=name))
         if self.deliveries:
             effects.append(message("remove.deliveries", node=name, n=self.deliveries))
         if self.pinned:
