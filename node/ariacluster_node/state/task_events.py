@@ -4,8 +4,7 @@ from collections.abc import Mapping
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Copy, CopyState
-from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster.domain.task import ASSIGNED, Copy, CopyState, Task, TaskState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,

@@ -46,7 +46,7 @@ async def test_rm_shows_the_plan_and_applies_the_answer(
     assert ran.code == 0, ran
     for words in (
         "only copy of film.mkv (7.00 kB)",
-        "setting deliver_to",
+        "send new downloads to nas",
         "1 download is meant",
         "may run only on nas",
     ):

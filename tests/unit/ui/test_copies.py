@@ -5,7 +5,14 @@ from typing import Any
 import pytest
 
 from ariacluster.messages import message, text_fields
-from ariacluster.protocol.resources import GroupResource, LocationResource, NamedId, ResultResource, TaskResource, TransferResource
+from ariacluster.protocol.resources import (
+    GroupResource,
+    LocationResource,
+    NamedId,
+    ResultResource,
+    TaskResource,
+    TransferResource,
+)
 from ariacluster_ui.presenters.allowed_actions import allowed_actions
 from ariacluster_ui.presenters.tasks import copy_rows, detail_row, list_row
 from tests.support.resources import completed, task

@@ -26,7 +26,7 @@ class Result(NamedTuple):
     unchanged: int = 0
     reason: str = ""
     needs_more: bool = False
-    """The `unchanged` ones still need attention after a retry. The node's reasons name commands, and their pages have buttons."""
+    """The `unchanged` ones still need attention after a retry. The node's reasons for that name terminal commands."""
 
 
 class Confirmation(NamedTuple):

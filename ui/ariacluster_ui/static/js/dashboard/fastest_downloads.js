@@ -7,7 +7,12 @@ export default {
     delivering: () => state.summary.tasks_by_status?.delivering,
     others({ delivering }) {
       const { downloading = 0, paused } = state.summary.tasks_by_status ?? {};
-      const counts = { more: downloading - state.fastest.length, waiting: state.summary.tasks_waiting, delivering, paused };
+      const counts = {
+        more: downloading - state.fastest.length,
+        waiting: state.summary.tasks_waiting,
+        delivering,
+        paused,
+      };
       return Object.entries(counts)
         .filter(([, n]) => n > 0)
         .map(([name, n]) => t(`fastest.${name}`, { n }))

@@ -18,7 +18,14 @@ import { copyAndConfirm } from "ariacluster/controls/copyable.js";
 import { targetName } from "ariacluster/controls/save_to.js";
 import { CopiesCard, awayText, downloadUrl, isLost, isViewable, viewUrl } from "ariacluster/files/copies.js";
 import { saveFiles } from "ariacluster/files/save.js";
-import { actionText, deliveryText, groupProgress, statusPill, timeLeft, totalSize } from "ariacluster/task_list/cells.js";
+import {
+  actionText,
+  deliveryText,
+  groupProgress,
+  statusPill,
+  timeLeft,
+  totalSize,
+} from "ariacluster/task_list/cells.js";
 import { FileRow } from "ariacluster/task_page/file_row.js";
 import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
 import { GroupChanges } from "ariacluster/controls/group_changes.js";
