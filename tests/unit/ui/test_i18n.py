@@ -201,7 +201,8 @@ def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     allowed = {"Aria Cluster", "ariacluster ui", "remove downloads", "stop watching", "unknown language\n"}
     markup = {text for text in sentences(path) if "<" in text or "(() =>" in text or "window." in text}
     start_errors = {text for text in sentences(path) if "NiceGUI" in text or "pip install" in text}
-    assert sentences(path) - allowed - markup - start_errors == set()
+    statements = {text for text in sentences(path) if text.startswith(("import ", "@import ", "const "))}
+    assert sentences(path) - allowed - markup - statements - start_errors == set()
 
 
 def test_errors_are_raised_with_a_code_and_its_values() -> None:
