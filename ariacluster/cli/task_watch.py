@@ -53,9 +53,10 @@ def _has_failed(task: TaskResource) -> bool:
 def nodes_named(deliver_to: str, nodes: Iterable[NodeResource]) -> set[str]:
     """Return the names of the nodes that a value of `deliver_to` means."""
     key, is_tag, value = deliver_to.partition("=")
-    if is_tag:
-        return {node.name for node in nodes if node.tags.get(key) == value}
-    return {node.name for node in nodes if deliver_to in ("all", node.id, node.name, *node.aliases)}
+    if is_tag or deliver_to == "all":
+        storing = (node for node in nodes if not node.drained_at_start)
+        return {node.name for node in storing if not is_tag or node.tags.get(key) == value}
+    return {node.name for node in nodes if deliver_to in (node.id, node.name, *node.aliases)}
 
 
 def _has_reached(task: TaskResource, nodes: Collection[str]) -> bool:

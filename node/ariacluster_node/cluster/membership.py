@@ -198,6 +198,10 @@ class LocalNode:
                 elif self.access.lock and not self._replica.committed.members:
                     # One entry, so that the state of a cluster that starts locked is never open.
                     await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
+                elif self.member.is_drained_at_start and self.member.id in self._replica.committed.members:
+                    # An older leader may know this node as a witness, and would give it downloads once it has registered.
+                    await self._replica.change(Drain(self.member.id, DRAINED_AT_START))
+                    await self._replica.change(Register(self.member))
                 else:
                     await self._replica.change(Register(self.member))
             except AriaClusterError as error:

@@ -127,7 +127,8 @@ class NodeRemoval:
         """Return the names of the members that store files, or their ids if they share a name."""
         names = [member.name for member in members]
         ordered = sorted(members, key=lambda member: (member.id != self._replica.node_id, member.name))
-        return [member.name if names.count(member.name) == 1 else member.id for member in ordered]
+        storing = (member for member in ordered if not member.is_drained_at_start)
+        return [member.name if names.count(member.name) == 1 else member.id for member in storing]
 
     # -- remove ---------------------------------------------------------------------------------------------------
 

@@ -48,6 +48,8 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
             return False
         if task.result is None and copy.folder in stored:
             return False
+        if folders[copy.folder].stays_drained and copy.job is not CopyJob.USER:
+            return copy.job is CopyJob.DELIVERY and copy.folder in target_folders(task, folders)
         if copy.job is CopyJob.RULE:
             return _needs_more(task, stored)
         return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
@@ -77,8 +79,12 @@ def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[
         return [WantCopy(group.id, folder, CopyJob.DELIVERY) for folder in named]
     stored = stored_folders(group, folders)
     for_rule = [copy.folder for copy in group.copies if copy.job is CopyJob.RULE]
-    if for_rule and not _needs_more(group, stored):
-        return [CancelCopy(group.id, folder, CopyJob.RULE) for folder in for_rule]
+    if _needs_more(group, stored):
+        needless = [folder for folder in for_rule if folder in folders and folders[folder].stays_drained]
+    else:
+        needless = for_rule
+    if needless:
+        return [CancelCopy(group.id, folder, CopyJob.RULE) for folder in needless]
     if lacking := _for_rule(group, folders, free, stored):
         return [WantCopy(group.id, folder, CopyJob.RULE) for folder in lacking]
     return [FinishDelivery(group.id)] if group.delivery_due and is_delivered(group, folders) else []
@@ -134,7 +140,7 @@ def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set
     busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.folder not in begun}
     candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
     if task.spec.copies == ALL:
-        return candidates
+        return [folder for folder in candidates if not folders[folder].stays_drained]
     expected = stored | _coming(task, folders)
     candidates = [
         folder
@@ -161,15 +167,18 @@ def _coming(task: Task, folders: Folders) -> set[str]:
 
 
 def lacks_copies(task: Task, folders: Folders) -> bool:
-    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders.
-    A machine that is asleep keeps its copy, or can get one when it wakes."""
+    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders
+    and those that stay drained. A machine that is asleep keeps its copy, or can get one when it wakes."""
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
     asleep = {name for name, one in folders.items() if not one.takes_files and one.members[0].absence == "asleep"}
     stored = stored_folders(task, folders) | _passed_through(task)
     stored |= asleep & {copy.folder for copy in copies_with_files(task, folders)}
-    required = sum(not folder.is_lost for folder in folders.values()) if task.spec.copies == ALL else task.spec.copies
-    return not stored or len(stored | asleep | _coming(task, folders)) < int(required)
+    expected = stored | asleep | _coming(task, folders)
+    if task.spec.copies == ALL:
+        required = {name for name, folder in folders.items() if not (folder.is_lost or folder.stays_drained)}
+        return not stored or not required <= expected
+    return not stored or len(expected) < int(task.spec.copies)
 
 
 def is_followed(spec: TaskSpec) -> bool:

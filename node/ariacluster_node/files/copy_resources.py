@@ -12,7 +12,7 @@ from ariacluster.protocol.resources import LocationResource, NamedId, TransferRe
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.copy_scheduler import free_space
-from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.scheduler.placement import Candidate, drain_reason
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CancelCopy, WantCopy
@@ -169,7 +169,7 @@ class CopyResources:
         if node is None or not node.view.online:
             obstacle = message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
         elif member.drain_until is not None:
-            obstacle = message("unavailable.draining", node=member.name)
+            obstacle = drain_reason(member)
         elif member.folder_away:
             obstacle = message("file_error.folder_away", node=member.name)
         running = progress if progress and progress.active and not obstacle else None

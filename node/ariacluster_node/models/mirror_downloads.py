@@ -268,7 +268,7 @@ class MirrorDownloads:
 
 
 def _is_full(node: Candidate) -> bool:
-    return node.view.online and node.free < 0
+    return node.view.online and not node.view.member.is_drained_at_start and node.free < 0
 
 
 async def _as_node(change: Coroutine[Any, Any, None]) -> None:

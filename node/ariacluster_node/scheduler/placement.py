@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
@@ -200,13 +201,18 @@ def _completions_within(view: NodeView, seconds: float) -> int:
     return int(min(MAX_PREFETCH_TASKS - PREFETCH_TASKS, max(0.0, completion_rate * seconds)))
 
 
+def drain_reason(member: Member) -> str:
+    """Return why a drained node takes nothing. If it stays drained, waiting doesn't help, so this has advice."""
+    return message("unavailable.drained" if member.is_drained_at_start else "unavailable.draining", node=member.name)
+
+
 def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
     """Return why a node takes no task at all; empty if it does."""
     member, report = view.member, view.report
     if not view.online or report is None:
         return message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
     if member.drain_until is not None:
-        return message("unavailable.draining", node=member.name)
+        return drain_reason(member)
     if settings.slots_of(member) < 1:
         return message("unavailable.slots", node=member.name)
     if report.problem:

@@ -32,10 +32,13 @@ class Rule(NamedTuple):
 
 
 def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
-    """Return the nodes that should have the files."""
+    """Return the nodes that should have the files. `all` and a tag skip a node that stays drained, as it would never
+    take them."""
     key, is_tag, value = (deliver_to or "").partition("=")
 
     def matches(member: Member) -> bool:
+        if member.is_drained_at_start:
+            return deliver_to != ALL and deliver_to in member.references
         if is_tag:
             return member.tags.get(key) == value
         return deliver_to in (ALL, *member.references)

@@ -37,6 +37,10 @@ class Folder(NamedTuple):
     def takes_files(self) -> bool:
         return not any(_obstacles(self.members[0]))
 
+    @property
+    def stays_drained(self) -> bool:
+        return all(member.is_drained_at_start for member in self.members)
+
     def node_for(self, task: Task) -> Member:
         """Return the node that fetches, verifies and drops the task's copy here. Its downloader knows whether it seeds."""
         return min(self.members, key=lambda member: (_obstacles(member), member.id != task.node))

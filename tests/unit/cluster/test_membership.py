@@ -201,6 +201,17 @@ async def test_setting_drained_applies_at_each_start(site: FakeSite, setting: in
     assert leader.replica.state.members[node.me.id].drain_until == setting
 
 
+async def test_updated_witness_is_drained_before_it_registers(site: FakeSite) -> None:
+    """Only new nodes read a witness as drained. An older leader needs the command."""
+    [leader] = await site.up("m")
+    node = await joined(site, "a", leader.api_address)
+    await site.commit(Drain(node.me.id, DRAINED_AT_START))
+    node.local_node.member = msgspec.structs.replace(node.local_node.member, drain_until=DRAINED_AT_START, slots=9)
+    with patch.object(node.replica, "change", wraps=node.replica.change) as change:
+        await node.local_node.register()
+    assert change.call_args_list[0].args == (Drain(node.me.id, DRAINED_AT_START),)
+
+
 def test_witness_of_an_old_log_is_read_as_drained() -> None:
     old = {"id": "w", "name": "w", "address": "w", "port": 1, "raft_address": "w:2", "witness": True}
     member = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=Member)

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import DRAINED_AT_START
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import CopyJob, CopyState, TaskSpec, TaskState
 from ariacluster_node.files.copy_placement import SOURCE_ERROR, lacks_copies
@@ -49,6 +50,20 @@ def test_files_end_up_where_requested(wish: dict[str, Any], expected: str) -> No
     cluster = CopyCluster("abcdw", c=BIG, d=BIG, w={"drain_until": 0})
     cluster.download(**wish)
     assert (cluster.settle(), cluster.task.state) == (expected, TaskState.COMPLETED)
+    assert cluster.jobs() == "", "the drained node is not awaited"
+    assert lacks_copies(cluster.task, cluster.folders) == (wish == {"copies": 9})
+
+
+@pytest.mark.parametrize("wish", [{"copies": "all"}, {"deliver_to": "all"}, {"deliver_to": "disk=big"}], ids=str)
+def test_node_that_restarts_drained_is_no_longer_awaited(wish: dict[str, Any]) -> None:
+    cluster = CopyCluster("abw", b=BIG, w=BIG)
+    cluster.apply(Drain("w", 5))
+    cluster.download(**wish)
+    cluster.settle()
+    assert cluster.jobs() == "w"
+    cluster.apply(Drain("w", DRAINED_AT_START))
+    assert cluster.jobs() == ""
+    assert not lacks_copies(cluster.task, cluster.folders)
 
 
 @pytest.mark.parametrize(

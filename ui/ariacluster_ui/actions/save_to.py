@@ -8,7 +8,7 @@ import msgspec
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol.requests import TaskPatch
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import NodeResource, TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, Target
 from ariacluster_ui.dialog import Field, open_dialog, radio_field, save_to_field, select_field
 from ariacluster_ui.i18n import t
@@ -31,14 +31,19 @@ def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitab
         fields = [save_to_field("", t("save_to.unchanged", nodes=[node.name for node in task.group.keepers]))]
     else:
         fields = [save_to_field(task.deliver_to or "")]
-    if len(store.nodes) > 1 or task.copies:
-        fields.append(_copies_field(len(store.nodes), str(task.copies or "")))
+    node_count = len(_storing_nodes(store))
+    if node_count > 1 or task.copies:
+        fields.append(_copies_field(node_count, str(task.copies or "")))
     open_dialog(t("save_to.title", name=task.name), action=t("save"), submit=submit, fields=fields)
+
+
+def _storing_nodes(store: Store) -> list[NodeResource]:
+    return [node for node in store.nodes.values() if not node.drained_at_start]
 
 
 def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
     holders = {place.node.id: place.node.name for place in task.locations}
-    others = sorted(node.name for node in store.nodes.values() if node.status != "offline" and node.id not in holders)
+    others = sorted(node.name for node in _storing_nodes(store) if node.status != "offline" and node.id not in holders)
     names = list(holders.values())
     options = [(KEEP, t("save_to.keep", nodes=names), "")]
     options += [(node, t("save_to.remove", node=name), t("save_to.remove_help")) for node, name in holders.items()]

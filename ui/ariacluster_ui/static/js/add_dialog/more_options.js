@@ -8,7 +8,10 @@ export const MoreOptions = {
   props: { values: Object, offered: Object, limits: Array, field: String, isFolder: Boolean },
   data: () => ({ priorities: PRIORITIES }),
   computed: {
-    nodes: () => Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name)),
+    nodes: () =>
+      Object.values(state.nodes)
+        .filter((node) => !node.drained_at_start)
+        .sort((a, b) => a.name.localeCompare(b.name)),
     shownLimits: ({ limits, offered, values }) => limits.filter((name, i) => !i || offered.seeding || values[name]),
   },
   methods: {

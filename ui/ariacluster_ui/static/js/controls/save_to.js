@@ -12,8 +12,9 @@ export const SaveTo = {
   emits: ["update:modelValue"],
   computed: {
     targets({ modelValue, emptyLabel, nodesOnly }) {
-      const nodes = Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name));
-      const hasNamesake = (node) => nodes.some((other) => other !== node && other.name === node.name);
+      const known = Object.values(state.nodes).sort((a, b) => a.name.localeCompare(b.name));
+      const nodes = known.filter((node) => !node.drained_at_start);
+      const hasNamesake = (node) => known.some((other) => other !== node && other.name === node.name);
       const targets = nodes.map((node) => (hasNamesake(node) ? node.id : node.name));
       if (!nodesOnly && nodes.length > 1)
         targets.push("all", ...new Set(nodes.flatMap((node) => node.tags).filter((tag) => tag.includes("="))));
