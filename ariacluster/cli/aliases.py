@@ -1,5 +1,6 @@
 """Earlier spellings of commands. They keep working in scripts, but no help, advice or completion shows them."""
 
+import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -17,6 +18,8 @@ class Alias(NamedTuple):
     """If not empty, the alias applies only if one of these options is given."""
     later_arguments: str = ""
     """The option that now takes each argument after the first."""
+    only_reads: bool = False
+    """Whether the alias must not apply to an argument `KEY=VALUE`, with which the new command would change something."""
 
 
 ALIASES = [
@@ -43,7 +46,7 @@ ALIASES = [
     Alias("node ls", "node status"),
     Alias("node show", "node status"),
     Alias("node undrain", "node drain --undo"),
-    Alias("settings get", "settings"),
+    Alias("settings get", "settings", only_reads=True),
     Alias("settings set", "settings"),
     Alias("cluster status", "status"),
     Alias("token ls", "token list"),
@@ -68,9 +71,12 @@ def _apply(alias: Alias, arguments: list[str]) -> list[str]:
     before = [argument for position, argument in enumerate(arguments[: positions[-1]]) if position not in positions]
     after = arguments[positions[-1] + 1 :]
     end = after.index("--") if "--" in after else len(after)
-    if alias.only_with and set(alias.only_with).isdisjoint(after[:end]):
+    options = [part for argument in after[:end] for part in _split_short_options(alias.options, argument)]
+    if alias.only_with and set(alias.only_with).isdisjoint(options):
         return arguments
-    after = [*_respell_options(alias.options, after[:end]), *after[end:]]
+    if alias.only_reads and any("=" in after[position] for position in _word_positions(after)):
+        return arguments
+    after = [*_respell_options(alias.options, options), *after[end:]]
     if alias.later_arguments:
         after = _as_options(alias.later_arguments, after)
     return [*before, *alias.new.split(), *after]
@@ -85,6 +91,16 @@ def _word_positions(arguments: list[str], options_with_value: tuple[str, ...] = 
             positions.append(position)
         is_value = not is_value and argument in options_with_value
     return positions
+
+
+def _split_short_options(spellings: Mapping[str, str], argument: str) -> list[str]:
+    """Turn `-awn5` into `-a -w -n 5`, if `spellings` has all these options."""
+    known = {key.split()[0] for key in spellings}
+    if found := re.fullmatch("-([a-z]+)([0-9]*)", argument):
+        options = [f"-{letter}" for letter in found[1]]
+        if known.issuperset(options):
+            return [*options, found[2]] if found[2] else options
+    return [argument]
 
 
 def _respell_options(spellings: Mapping[str, str], arguments: list[str]) -> list[str]:

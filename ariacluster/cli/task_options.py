@@ -89,7 +89,7 @@ NodeOption = Annotated[
     typer.Option(
         "--node",
         metavar="NODE",
-        help="Downloads on this node.",
+        help="Downloads that run on this node or have files there.",
         autocompletion=complete_nodes,
         rich_help_panel=FILTER_SECTION,
     ),

@@ -117,18 +117,26 @@ async def select(
     applies: Callable[[TaskResource], object] = lambda task: True,
     needs_files: bool = False,
     question: str = "",
+    skipped: str = "",
     yes: bool = False,
 ) -> dict[str, str]:
     """Return the ids of the selected tasks, each with the name that an error gives it.
 
     A filter selects only tasks to which the command `applies`, and then asks the `question`, in which `{}` stands for
-    them. `needs_files`: see `resolve_name`.
+    them. `skipped` is a note of that form about the others. `needs_files`: see `resolve_name`.
     """
     if selection.names:
         # Resolve all names first: once a task is removed, an ambiguous name would mean the other one.
         refs = read_references(selection.names)
         return {await resolve_name(client, ref, needs_files=needs_files): ref for ref in refs}
-    found = {task.id: task.name async for task in client.each_matching(selection.matching) if applies(task)}
+    found, skipped_count = {}, 0
+    async for task in client.each_matching(selection.matching):
+        if applies(task):
+            found[task.id] = task.name
+        else:
+            skipped_count += 1
+    if skipped and skipped_count:
+        output.note(skipped.format(plural(skipped_count, "download")))
     description = describe_filter(selection.matching)
     if not found:
         output.note(f"This applies to no download ({description})." if description else "This applies to no download.")

@@ -56,6 +56,8 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
     done: list[str]
     refused: list[BatchItem]
     freed_bytes: int = 0
+    freed_on: list[str] = []
+    """The names of the nodes on which files are deleted."""
     ended_schedules: int = 0
     """The number of removed groups that were synced at an interval."""
 
@@ -68,6 +70,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
             done=[task_id for result in results for task_id in result.done],
             refused=[item for result in results for item in result.refused],
             freed_bytes=sum(result.freed_bytes for result in results),
+            freed_on=sorted({name for result in results for name in result.freed_on}),
             ended_schedules=sum(result.ended_schedules for result in results),
         )
 

@@ -42,7 +42,7 @@ from ariacluster.cli.task_selection import (
     with_selection,
 )
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import Conflict, InvalidInput
+from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition
 from ariacluster.domain.task import ATTENTION, HERE, PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.problems import error_from
@@ -58,7 +58,7 @@ IgnoredYesOption = Annotated[bool, typer.Option("--yes", "-y", hidden=True)]
 """For commands that lose nothing, and so never ask. Scripts may still pass it."""
 
 MAX_SHOWN = 10
-"""Number of failed tasks that a bulk action lists one by one."""
+"""Number of tasks that the question or the errors of a bulk action list one by one."""
 
 
 class Action(NamedTuple):
@@ -190,7 +190,8 @@ async def rm(
 ) -> int:
     """Remove downloads from the list, or also delete their files.
 
-    Running ones stop. Finished files stay, unless you add `--data`.
+    Running ones stop. Finished files stay, unless you add `--data`. With `--node`, that spares downloads which have
+    files on another node, too; `move` frees the node of those.
     """
     return await _run_action(invocation, DELETE if data else REMOVE, selection, yes)
 
@@ -364,7 +365,12 @@ async def edit(
         return await client.edit(ref, TaskPatch(**changes))
 
     arguments = ARGUMENTS | {"node": "--set-node", "tags": "--set-tag"}
-    return await _change(invocation, selection, run, arguments, applies=applies, question="Change {}?", yes=yes)
+    skipped = "Skipping {} that can't take this change."
+    if deliver_to:
+        skipped += " For finished files, use `move` or `copy`."
+    return await _change(
+        invocation, selection, run, arguments, applies=applies, question="Change {}?", skipped=skipped, yes=yes
+    )
 
 
 @with_selection()
@@ -505,12 +511,17 @@ def _ask_password(user: str) -> str:
 
 def _check_one_server(tasks: Iterable[TaskResource]) -> None:
     """Refuse to send one password to several servers: anybody can add a download that a filter then matches."""
-    servers = sorted({split(url).host for task in tasks for url in task.urls})
+    servers = sorted({_server_of(url) for task in tasks for url in task.urls})
     if len(servers) > 1:
         raise Conflict(
             f"These downloads are on several servers, and each would get the login: {', '.join(servers)}. "
             "Name the downloads instead."
         )
+
+
+def _server_of(link: str) -> str:
+    url = split(link)
+    return f"{url.scheme}://{url.host}:{url.port}"
 
 
 async def _run_action(invocation: Invocation, action: Action, selection: Selection, yes: bool) -> int:
@@ -533,7 +544,13 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
     async def run_one(client: NodeClient, ref: str) -> Any:
         if action.name in ("remove", "delete"):
             return {"id": ref, "message": await client.remove(ref, data=action is DELETE)}
-        return await client.run_action(ref, action.name)
+        try:
+            return await client.run_action(ref, action.name)
+        except InvalidTransition:
+            if action is CANCEL and (task := await client.task(ref)).seeding:
+                advice = f"To stop seeding, run `ariacluster cancel --seeding {task.id}`."
+                raise InvalidTransition(f"{task.name} is already completed. {advice}") from None
+            raise
 
     async with invocation.client() as client:
         targets = await select(invocation.output, client, selection._replace(names=refs)) if refs else {}
@@ -563,14 +580,24 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
             parts, preview = await client.preview_deletion(parts)
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
-            confirm_or_exit(output, [], _question(action, selection, preview.freed_bytes), yes)
-        spared = replace(preview, done_count=0, done=[], freed_bytes=0)
+            names = await _first_names(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
+            confirm_or_exit(output, names, _question(action, selection, preview.freed_bytes), yes)
+        spared = replace(preview, done_count=0, done=[], freed_bytes=0, freed_on=[])
         result = BulkResult.total([spared, *[await client.bulk_action(action.name, part) for part in parts]])
         refused_ids = [item.id for item in result.refused[:MAX_SHOWN] if item.id]
         refused = await client.tasks_by_id(refused_ids) if refused_ids and output.for_people else {}
     if not (result.done_count or result.refused_count):
         output.note(f"No matching downloads ({description})." if description else f"No downloads to {action.name}.")
     return _print_bulk_result(invocation, action, result, {task.id: task.name for task in refused.values()})
+
+
+async def _first_names(client: NodeClient, parts: Iterable[TaskFilter]) -> list[str]:
+    """Return the lines that tell the user which tasks a question is about."""
+    ids = [task_id for part in parts for task_id in part.ids]
+    lines = [f"{task.name}  {describe_task(task)}" for task in (await client.tasks_by_id(ids[:MAX_SHOWN])).values()]
+    if len(ids) > MAX_SHOWN:
+        lines.append(f"… and {format_count(len(ids) - MAX_SHOWN)} more.")
+    return lines
 
 
 def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResult, names: Mapping[str, str]) -> int:
@@ -601,11 +628,14 @@ async def _change(
     *,
     applies: Callable[[TaskResource], object] = lambda task: True,
     question: str = "",
+    skipped: str = "",
     yes: bool = False,
 ) -> int:
     """Change the selected tasks. See `select` and `for_each` for the other arguments."""
     async with invocation.client() as client:
-        targets = await select(invocation.output, client, selection, applies=applies, question=question, yes=yes)
+        targets = await select(
+            invocation.output, client, selection, applies=applies, question=question, skipped=skipped, yes=yes
+        )
         return await _change_each(invocation.output, targets, partial(run, client), arguments)
 
 

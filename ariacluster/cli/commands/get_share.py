@@ -206,6 +206,9 @@ async def share(
             if not selection.is_single:
                 output.note(targets[task_id], style="bold")
             _print_link(output, link)
+            if (task := await client.task(task_id)).is_out_of_reach:
+                nodes = ", ".join(place.node.name for place in task.locations)
+                output.note(f"The files are offline. The link works once they are back on {nodes}.", style="yellow")
             return link
 
         links, code = await for_each(output, targets, create_link)

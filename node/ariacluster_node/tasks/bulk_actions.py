@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, by_code
+from ariacluster.domain.task import Task
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
@@ -17,10 +18,12 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.scheduler.attention import RETRY_HELPS, advice_for
 from ariacluster_node.state.cluster_state import message_about
 from ariacluster_node.state.commands import Command, Remove
+from ariacluster_node.state.file_locations import Folders, folders_of, occupied_folders, other_keepers
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.query import TaskQuery
+from ariacluster_node.tasks.query import TaskQuery, TaskSelector
 from ariacluster_node.tasks.submit import check_expanded
 
 COMMANDS: dict[str, Callable[[str], Command]] = {
@@ -45,6 +48,12 @@ def refuse_blank_filter(body: dict[str, Any]) -> None:
     for name, value in body["matching"].items() if body["action"] in DESTRUCTIVE_ACTIONS else ():
         if value in (None, []) or (isinstance(value, str) and not value.strip()):
             raise InvalidInput("request.blank_filter", field=f"matching.{name}")
+
+
+def _kept_elsewhere(task: Task, folder: str, folders: Folders) -> set[str]:
+    """Return the other folders that keep files of the task, even if only some are left."""
+    staying = {copy.folder for copy in task.copies if not copy.surplus and copy.folder in folders} - {folder}
+    return staying.intersection(occupied_folders(task)).union(other_keepers(task, folder, folders))
 
 
 class BulkActions:
@@ -83,23 +92,27 @@ class BulkActions:
             run = self._retry_troubled
         done: list[str] = []
         found = await self._task_query.matching(selector)
-        groups = self._replica.state.groups.keys() & found if request.action in DESTRUCTIVE_ACTIONS else set()
         deletes = request.action == "delete"
-        spared = {
-            group for group in groups if selector.fits_in_part(self._replica.state.tasks[group], deletes_files=deletes)
-        }
-        found, refused_count = [one for one in found if one not in spared], len(spared)
-        refused = []
-        for group in sorted(spared)[:MAX_REPORTED]:
-            reason = message_about(self._replica.state.tasks[group], "group.partial_match")
-            refused.append(BatchItem(id=group, problem=problem_of(Conflict(reason))))
+        spared = await self._spared(selector, found, deletes) if request.action in DESTRUCTIVE_ACTIONS else {}
+        found, refused_count = [task_id for task_id in found if task_id not in spared], len(spared)
+        refused = [
+            BatchItem(id=task_id, problem=problem_of(Conflict(reason)))
+            for task_id, reason in islice(spared.items(), MAX_REPORTED)
+        ]
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
-        freed_bytes = (await self._task_actions.stored_sizes(found)).total() if deletes else 0
+        sizes = await self._task_actions.stored_sizes(found if deletes else ())
+        freed_bytes = sizes.total()
+        freed_on = sorted(member.name for member in self._replica.state.members.values() if member.folder in sizes)
         if request.dry_run:
             for task_id in found:
                 self._replica.check_own(task_id)
             return BulkResult(
-                done_count=len(found), refused_count=refused_count, done=found, refused=refused, freed_bytes=freed_bytes
+                done_count=len(found),
+                refused_count=refused_count,
+                done=found,
+                refused=refused,
+                freed_bytes=freed_bytes,
+                freed_on=freed_on,
             )
         scheduled = set(self._replica.state.scheduled) if request.action in ("remove", "delete") else set()
         task_ids = iter(found)
@@ -123,8 +136,26 @@ class BulkActions:
             done=done,
             refused=refused,
             freed_bytes=freed_bytes,
+            freed_on=freed_on,
             ended_schedules=len(scheduled.intersection(done)),
         )
+
+    async def _spared(self, selector: TaskSelector, found: list[str], deletes: bool) -> dict[str, str]:
+        """Return the matching tasks of which more would be lost than the filter says, each with the reason."""
+        state, spared = self._replica.state, {}
+        folders = folders_of(state.members)
+        node = selector.node if deletes else None
+        async for task_id in in_turns(found if node else sorted(state.groups.keys() & found)):
+            if (task := state.tasks.get(task_id)) is None:
+                continue
+            if selector.fits_in_part(task, deletes_files=deletes):
+                spared[task_id] = message_about(task, "group.partial_match")
+            elif node and (others := _kept_elsewhere(task, node.folder, folders)):
+                names = sorted(folders[folder].members[0].name for folder in others)
+                spared[task_id] = message_about(
+                    task, "file_error.elsewhere_too", others=names, node=state.name_of(node.id), other=names[0]
+                )
+        return spared
 
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
         if action == "retry":

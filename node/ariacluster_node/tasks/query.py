@@ -22,7 +22,7 @@ from sortedcontainers import SortedList
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
-from ariacluster.domain.task import ATTENTION, DOWNLOADED, INTACT, Task, TaskState, Trouble, name_of
+from ariacluster.domain.task import ATTENTION, DOWNLOADED, INTACT, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
@@ -91,8 +91,8 @@ class FileSelector(NamedTuple):
 
 
 class NodeSelector(NamedTuple):
-    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there.
-    A group is on the node that runs it, and on its keepers."""
+    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there,
+    and on every node that keeps a copy. A group is on the node that runs it, and on its keepers."""
 
     id: str
     folder: str
@@ -100,6 +100,9 @@ class NodeSelector(NamedTuple):
     def fits(self, task: Task) -> bool:
         if task.listing:
             return task.assigned_to == self.id or self.keeps(task)
+        for copy in task.copies:
+            if copy.folder == self.folder and copy.state is not CopyState.WANTED and not copy.surplus:
+                return True
         return folder == self.folder if (folder := _moved_to(task)) else task.node == self.id
 
     def keeps(self, group: Task) -> bool:

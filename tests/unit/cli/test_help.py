@@ -32,6 +32,8 @@ OLD_SPELLINGS = {
     "task stop-seeding a": "cancel --seeding a",
     "task trust --user ann a one.org two.org": "login --user ann a --host=one.org --host=two.org",
     "task ls --sort -updated -w -n 5 --limit=6 --node nas": "watch --node nas",
+    "ls -aw": "watch",
+    "ls -w -n5": "watch",
     "group ls": "ls --all --folders",
     "group show a --status failed": "show a --files failed",
     "group show a -a": "show a --files=all",

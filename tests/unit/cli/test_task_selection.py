@@ -9,8 +9,12 @@ from typing import Any
 
 import pytest
 
+from ariacluster.domain.member import DRAINED_AT_START
+from ariacluster.domain.task import CopyJob
+from ariacluster_node.state.commands import Assign, Complete, Drain, MarkLost, WantCopy
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
+from tests.support.models.copy_cluster import RESULT, report
 
 
 async def test_short_commands_take_names(site: ServedSite, run: Run) -> None:
@@ -142,7 +146,8 @@ async def test_filter_skips_downloads_to_which_the_command_does_not_apply(
 async def test_edit_with_a_filter_changes_only_what_it_can(site: ServedSite, run: Run) -> None:
     await site.put("pending", "completed", "failed", tags={"a": "b"})
     await site.put("pending")
-    assert (await run("edit", "--tag", "a=b", "--priority", "high", "--yes")).code == 0
+    ran = await run("edit", "--tag", "a=b", "--priority", "high", "--deliver-to", "alpha", "--yes")
+    assert ran.code == 0 and "Skipping 2 downloads" in ran.err and "`move`" in ran.err
     assert [task.priority for task in site.tasks()] == ["high", "normal", "normal", "normal"]
 
 
@@ -161,7 +166,7 @@ async def test_login_with_a_filter_goes_to_one_server_only(site: ServedSite, run
         [task] = await site.put("pending", urls=(f"http://{host}/file",))
         await site.fail(task, "failure.login")
     ran = await run("login", "--all", "--header", "Cookie: a=b", "--yes")
-    assert ran.code == 1 and "a.example, b.example" in ran.err
+    assert ran.code == 1 and "http://a.example:80, http://b.example:80" in " ".join(ran.err.split())
     assert (await run("login", "--search", "a.example", "--header", "Cookie: a=b", "--yes")).code == 0
     assert [task.status for task in site.tasks()] == ["pending", "failed"]
 
@@ -176,3 +181,71 @@ async def test_ls_names_the_login_command_which_refuses_an_empty_stdin(
     ran = await run("login", task, "--user", "ann")
     assert ran.code != 0 and "no password on stdin" in ran.err
     assert [task.status for task in site.tasks()] == ["failed"]
+
+
+@pytest.mark.parametrize("other", ["http://a.example:443/file", "https://a.example:8443/file"])
+async def test_login_tells_servers_apart_by_scheme_and_port(site: ServedSite, run: Run, other: str) -> None:
+    for url in ("https://a.example/file", other):
+        [task] = await site.put("pending", urls=(url,))
+        await site.fail(task, "failure.login")
+    ran = await run("login", "--all", "--header", "Cookie: a=b", "--yes")
+    assert ran.code == 1 and "several servers" in ran.err
+
+
+@pytest.mark.parametrize("node", ["alpha", "beta"])
+async def test_node_filter_finds_copies_and_deletes_none_elsewhere(site: ServedSite, run: Run, node: str) -> None:
+    beta = await site.add("beta")
+    shared, alone = await site.put("completed", "pending")
+    await site.complete(alone, node=node)
+    state = site.leader().replica.state
+    folder = state.members[beta.me.id].folder
+    await site.stop_services("beta")
+    await site.commit(WantCopy(shared, folder, CopyJob.USER))
+    await site.commit(report(state.tasks[shared], folder, arrived=True))
+    assert [task["id"] for task in json.loads((await run("ls", "--node", node, "-o", "json")).out)] == [shared, alone]
+
+    asked = await run("rm", "--node", node, "--data")
+    assert "file-2.bin" in asked.out + asked.err and "file-1.bin" not in asked.out + asked.err
+    ran = await run("rm", "--node", node, "--data", "--yes")
+    assert ran.code == 1 and f"move --node {node} --to" in " ".join(ran.err.split())
+    assert [task.id for task in site.tasks()] == [shared]
+
+
+async def test_node_that_stays_drained_is_not_offered_and_says_what_to_do(site: ServedSite, run: Run) -> None:
+    await site.add("beta")
+    small = await site.add("small")
+    await site.commit(Drain(small.me.id, DRAINED_AT_START))
+    [task] = await site.put("completed")
+    await run("copy", task, "--to", "small")
+    assert "`ariacluster node drain small --undo`" in site.tasks()[0].reason
+    await site.put("pending", deliver_to="beta")
+    ran = await run("node", "rm", "beta", "--force", "--yes")
+    offered = ran.out + ran.err
+    assert "--deliver-to alpha" in offered and "small" not in offered
+
+
+async def test_cancel_of_a_seeding_torrent_names_the_option(
+    site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ariacluster_node.state.file_commands.will_seed", lambda task, is_seeding: is_seeding)
+    [task] = await site.put("pending", options={"seed-time": "60"})
+    beta = await site.add("beta")
+    await site.stop_services("beta")
+    await site.commit(Assign(task, 1, beta.me.id, ""), Complete(task, 1, RESULT, is_seeding=True))
+    ran = await run("cancel", task)
+    assert ran.code == 1 and "cancel --seeding" in " ".join(ran.err.split())
+
+
+async def test_share_warns_if_the_files_are_offline(site: ServedSite, run: Run) -> None:
+    beta = await site.add("beta")
+    [task] = await site.put("pending")
+    await site.publish(task, {"a.txt": b"1"}, node="beta")
+    await site.stop("beta")
+    await site.commit(MarkLost(beta.me.id, 1))
+    ran = await run("share", task)
+    assert ran.code == 0 and "offline" in ran.err
+
+
+async def test_settings_get_changes_nothing(site: ServedSite, run: Run) -> None:
+    assert (await run("settings", "get", "slots=8")).code == 2
+    assert site.leader().replica.state.settings.slots != 8

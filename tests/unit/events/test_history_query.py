@@ -127,6 +127,12 @@ async def test_changed_settings_are_named_by_their_labels(site: FakeSite) -> Non
     )
 
 
+async def test_setting_without_a_shown_value_is_a_sentence(site: FakeSite) -> None:
+    services = site.leader().services
+    await services.settings.change(SettingsPatch(origin_limits={"a.example": 2}))
+    assert services.history.query()[0].text.endswith("“Servers with their own limit” has a new value.")
+
+
 async def test_event_about_settings_has_no_secret_and_the_kinds_of_users(site: FakeSite) -> None:
     services = site.leader().services
     patch = SettingsPatch(notify="https://example.org/secret", notify_on="download_failed,task_lost")

@@ -302,6 +302,7 @@ class TestListActions:
         dialog = await visitor.shown(Dialog)
         assert f"{len(ids)} downloads" in dialog.props["heading"]
         assert ("frees" in dialog.props["text"]) == (action == "delete")
+        assert ("The files are deleted on " in dialog.props["text"]) == (action == "delete")
         assert len(cluster.state.tasks) == count
         await visitor.emit(Dialog, "confirm", {})
         await until(lambda: not cluster.ids(*states), "it is done")

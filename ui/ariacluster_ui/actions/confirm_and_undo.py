@@ -39,6 +39,8 @@ class Confirmation(NamedTuple):
     cancel: str
     deletable_bytes: int
     deletable: "Target"
+    nodes: Sequence[str] = ()
+    """The names of the nodes that have these files."""
 
 
 class Target(Protocol):
@@ -80,7 +82,8 @@ class OneTask(NamedTuple):
         nodes = ", ".join(place.node.name for place in places) or self.task.node_name
         text = t(f"{key}.{text}", size=size, node=nodes, others=", ".join(self.task.spared_keepers))
         heading = t(key, name=self.task.name)
-        return Confirmation(heading, text, t(f"{key}.yes"), t("task.ask.no"), self.task.stored_bytes, self)
+        holders = [] if self.task.spared_keepers else [place.node.name for place in places]
+        return Confirmation(heading, text, t(f"{key}.yes"), t("task.ask.no"), self.task.stored_bytes, self, holders)
 
 
 class ManyTasks(NamedTuple):
@@ -123,12 +126,15 @@ class ManyTasks(NamedTuple):
 
     async def confirmation(self, store: Store, action: str) -> Confirmation:
         key, n, size, deletable = f"tasks.ask.{action}", self.number, 0, self
+        nodes: list[str] = []
         if action in ("remove", "delete"):
             parts, preview = await store.client.preview_deletion(self.filters)
-            size = preview.freed_bytes
             deletable = self._replace(filters=parts, spared=refusals(preview))
+            size, nodes = preview.freed_bytes, preview.freed_on
         text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(size))
-        return Confirmation(t(key, n=n), text, t(f"{key}.yes", n=n), t("tasks.ask.no", n=n), size, deletable)
+        if action == "delete" and nodes:
+            text = f"{t('tasks.ask.delete.nodes', nodes=nodes)} {text}"
+        return Confirmation(t(key, n=n), text, t(f"{key}.yes", n=n), t("tasks.ask.no", n=n), size, deletable, nodes)
 
 
 class TaskActions:
@@ -161,10 +167,11 @@ class TaskActions:
             await self._run_now(chosen, deletable if chosen == "delete" else target)
             await self.on_change()
 
-        heading, text, label, cancel, size, deletable = question
+        heading, text, label, cancel, size, deletable, nodes = question
         fields = []
         if action == "remove" and size:
-            fields.append(checkbox_field("delete", t("task.ask.remove.files", size=format_size(size))))
+            key = "task.ask.remove.files_on" if len(nodes) > 1 else "task.ask.remove.files"
+            fields.append(checkbox_field("delete", t(key, size=format_size(size), nodes=nodes)))
         with self._layout.client.content:
             open_dialog(heading, text, action=label, cancel=cancel, submit=submit, fields=fields, danger=True)
 
