@@ -163,12 +163,18 @@ def _show(value: Any, kind: str, language: str) -> str:
             return _nested_text(value, language).rstrip(". ")
         case "clauses" | "phrases":
             parts = value if isinstance(value, list) else [value]
-            return ("; " if kind == "clauses" else ", ").join(
-                _nested_text(part, language).rstrip(". ") for part in parts
-            )
+            return ("; " if kind == "clauses" else ", ").join(_clause(part, language) for part in parts)
     if type(value) is int:
         return f"{value:,}".replace(",", known["language.thousands"])
     return _list(value, known["language.and"]) if isinstance(value, list | tuple) else str(value)
+
+
+def _clause(part: Any, language: str) -> str:
+    """Return a part of a list. The bare label of a setting stands for a change whose value isn't shown."""
+    code = part.get("code") if isinstance(part, dict) else part
+    if str(code).startswith("set."):
+        return fill("event.setting_new", {"label": part}, language)
+    return _nested_text(part, language).rstrip(". ")
 
 
 def _list(names: Sequence[Any], last: str) -> str:

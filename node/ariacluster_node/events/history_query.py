@@ -155,8 +155,7 @@ def _setting_changes(detail: str) -> list[str]:
     for line in detail.splitlines():
         names, has_value, value = line.partition("=")
         for label in _labels("set.{}", names):
-            change = _setting_change(names, value) if has_value else message("event.setting_new", label=label)
-            changes.setdefault(label, change)
+            changes.setdefault(label, _setting_change(names, value) if has_value else label)
     return list(changes.values())
 
 

@@ -30,12 +30,15 @@ export function translate(message) {
 
 const nested = (message) => (message?.code ? t(message.code, message.values) : translate(String(message)));
 const clause = (message) => nested(message).replace(/[. ]+$/, "");
+// The bare label of a setting stands for a change whose value isn't shown.
+const listedClause = (part) =>
+  String(part?.code ?? part).startsWith("set.") ? t("event.setting_new", { label: part }) : clause(part);
 
 function formatValue(value, kind) {
   if (kind === "size") return String(value).replace(".", texts["language.decimal"]);
   if (kind === "text") return nested(value);
   if (kind === "clause") return clause(value);
-  if (kind === "clauses") return [value].flat().map(clause).join("; ");
+  if (kind === "clauses") return [value].flat().map(listedClause).join("; ");
   if (kind === "phrases") return [value].flat().map(clause).join(", ");
   if (kind === "state") return choiceFormat.format([value].flat().map((state) => t(`task_state.${state}`)));
   if (typeof value === "number") return formatNumber(value);
