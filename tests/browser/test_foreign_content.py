@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
@@ -111,7 +112,8 @@ async def test_no_header_of_lying_member_is_passed_on(site: Site) -> None:
         for name, status in statuses.items():
             task = site.ids[name]
             async with session.post(f"{site.api}/tasks/{task}/share", json={}) as response:
-                shared = (await response.json())["url"]
+                # The link leads to the node with the files, which is the liar. Every other node serves it, too.
+                shared = site.api + urlsplit((await response.json())["url"]).path
             for url in (
                 f"{site.api}/tasks/{task}/files/1?inline=true",
                 f"{site.api}/tasks/{task}/archive",

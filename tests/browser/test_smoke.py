@@ -104,10 +104,13 @@ async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: 
         await expect(page.locator(".ac-attention")).to_contain_text(f"{len(cluster.ids('failed'))} failed")
         await expect(page.locator(".ac-problem")).to_be_visible()
         await expect(page.locator(".ac-download-row").nth(4)).to_be_in_viewport(ratio=1)
-        await page.evaluate("rows => ariacluster.receive({type: 'history', rows})", EVENTS)
+        # A tab that misses a push loads the node's history again, so the rows are sent until the test has seen them.
+        send_events = "rows => setInterval(() => ariacluster.receive({type: 'history', rows}), 100)"
+        timer = await page.evaluate(send_events, EVENTS)
         lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
         await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
         await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
+        await page.evaluate("timer => clearInterval(timer)", timer)
         speed = page.locator(".ac-kpi-down .ac-kpi-number")
         before = await speed.text_content()
         await expect(speed).not_to_have_text(before or "")

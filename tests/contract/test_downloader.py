@@ -560,7 +560,8 @@ async def test_removed_download_resumes_when_added_again(aria2: str, tmp_path: P
         half = await seen(real.downloader, A, lambda download: download.completed > size // 3, "a third there")
         await remove(real.downloader, A)
         assert (folder / "mine.bin.aria2").exists()
-        origin.throttle(path, None)
+        # At full speed, the server would count the megabytes in the buffers of connections that aria2 closes early.
+        origin.throttle(path, 3 << 20)
         origin.served.clear()
         await add(real.downloader, job)
         await in_status(real.downloader, A, "complete")

@@ -48,7 +48,10 @@ async def webapps(node: Node) -> list[psutil.Process]:
 
 
 def lives(process: psutil.Process) -> bool:
-    return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:  # It has ended between the two questions.
+        return False
 
 
 @pytest.fixture

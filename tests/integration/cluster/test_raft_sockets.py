@@ -186,7 +186,7 @@ async def test_node_is_refused_until_it_is_pinned_and_then_dialed_at_once(
     with capture_logs() as logs:
         introduce(a, d)
         await until(lambda: len(logs) == 4)  # each has dialed once, and both ends say why it failed
-    assert all("member" in line["reason"] or "cluster" in line["reason"] for line in logs), logs
+    assert all("know" in line["reason"] or "cluster" in line["reason"] for line in logs), logs
     assert a.ups == d.ups == 0
     a.tls.trust(certificates_of("ad"))
     await until(lambda: a.ups == d.ups == 1)

@@ -38,7 +38,8 @@ async def test_reset_node_keeps_its_downloads_and_says_when_it_is_removed(tmp_pa
         await asyncio.to_thread(shutil.rmtree, laptop.data)
         await laptop.start("--no-mdns", "--join", nas.address)
         await laptop.ready()
-        assert old_id in await run(nas, "node", "rm", laptop.name)
+        await run(nas, "node", "rm", laptop.name)
+        assert old_id not in [node["id"] for node in await ask(nas, "GET", "/nodes")]
         await completed(nas, half)
         await stored_on(done, laptop)
         assert await read(nas, f"/tasks/{done['id']}/files/1") == (200, web.body(urls["done"]))

@@ -46,7 +46,7 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
         assert (await pair.leader()) is old
         status, problem = await shout(new, 50_000, rashly=True)
         assert (status, problem["code"]) == (409, "unsupported_command"), problem
-        assert "leader" in problem["detail"]
+        assert problem["detail_code"] == "raft.old_leader", problem
         assert await limits(new) == {old.name: 0, new.name: 0}
 
         await old.stop()

@@ -205,7 +205,7 @@ async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatc
         async with site.changing_voters():
             done = await ask("DELETE", "/nodes/m?force=true")
         assert done.status == 200
-        assert leader.me.id in done.body["message"]
+        assert f"Removed {leader.me.name} " in done.body["message"]
         assert list(follower.replica.state.members) == [follower.me.id]
         assert (await ask("DELETE", "/workers/n?force=true")).body["code"] == "conflict"
 

@@ -46,7 +46,7 @@ async def test_client_returns_typed_resources(site: ServedSite, client: NodeClie
     assert (await client.run_action(made.id, "resume")).status == "pending"
     assert (await client.run_action(made.id, "cancel")).status == "canceled"
     assert (await client.run_action(made.id, "retry")).status == "pending"
-    assert made.id in await client.remove(made.id)
+    assert "b.bin" in await client.remove(made.id)
     assert site.tasks() == []
     beta = await site.add("beta")
     with pytest.raises(Conflict):
