@@ -93,7 +93,7 @@ class BulkActions:
         done: list[str] = []
         found = await self._task_query.matching(selector)
         deletes = request.action == "delete"
-        spared = await self._spared(selector, found, deletes) if request.action in DESTRUCTIVE_ACTIONS else {}
+        spared = await self._spared(request, selector, found) if request.action in DESTRUCTIVE_ACTIONS else {}
         found, refused_count = [task_id for task_id in found if task_id not in spared], len(spared)
         refused = [
             BatchItem(id=task_id, problem=problem_of(Conflict(reason)))
@@ -140,11 +140,13 @@ class BulkActions:
             ended_schedules=len(scheduled.intersection(done)),
         )
 
-    async def _spared(self, selector: TaskSelector, found: list[str], deletes: bool) -> dict[str, str]:
+    async def _spared(self, request: BulkRequest, selector: TaskSelector, found: list[str]) -> dict[str, str]:
         """Return the matching tasks of which more would be lost than the filter says, each with the reason."""
         state, spared = self._replica.state, {}
         folders = folders_of(state.members)
-        node = selector.node if deletes else None
+        deletes = request.action == "delete"
+        node_name = request.matching.node or request.matching.stored_on
+        node = self._node_actions.find_ever(node_name) if deletes and node_name else None
         async for task_id in in_turns(found if node else sorted(state.groups.keys() & found)):
             if (task := state.tasks.get(task_id)) is None:
                 continue

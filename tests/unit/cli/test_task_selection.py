@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.member import DRAINED_AT_START
 from ariacluster.domain.task import CopyJob
+from ariacluster.protocol.requests import TaskFilter
 from ariacluster_node.state.commands import Assign, Complete, Drain, MarkLost, WantCopy
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
@@ -209,6 +211,10 @@ async def test_node_filter_finds_copies_and_deletes_none_elsewhere(site: ServedS
     ran = await run("rm", "--node", node, "--data", "--yes")
     assert ran.code == 1 and f"move --node {node} --to" in " ".join(ran.err.split())
     assert [task.id for task in site.tasks()] == [shared]
+
+    async with NodeClient(site.apis["alpha"].url) as client:  # The web app's tab Completed has this filter.
+        result = await client.bulk_action("delete", TaskFilter(stored_on=node), dry_run=True)
+    assert (result.done, result.refused_count) == ([], 1)
 
 
 async def test_node_that_stays_drained_is_not_offered_and_says_what_to_do(site: ServedSite, run: Run) -> None:

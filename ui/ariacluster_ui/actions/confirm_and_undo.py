@@ -131,6 +131,8 @@ class ManyTasks(NamedTuple):
             parts, preview = await store.client.preview_deletion(self.filters)
             deletable = self._replace(filters=parts, spared=refusals(preview))
             size, nodes = preview.freed_bytes, preview.freed_on
+            if action == "delete":
+                n = preview.done_count  # The question leaves out the downloads that are spared.
         text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(size))
         if action == "delete" and nodes:
             text = f"{t('tasks.ask.delete.nodes', nodes=nodes)} {text}"

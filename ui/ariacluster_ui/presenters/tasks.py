@@ -90,8 +90,8 @@ def short_row(task: TaskResource) -> dict[str, Any]:
         moving = [transfer for transfer in task.transfers if not transfer.reason]
         percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
         done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
-    # If the files have left the cluster with their node, the API names the downloader, which has nothing.
-    has_no_node = task.has_lost_files and not task.damaged
+    # If the files have left the cluster with their node, the API names the downloader, which may be another one.
+    has_no_node = task.has_lost_files and not task.damaged and task.reason_values.get("node") != task.node_name
     return {
         "id": task.id,
         "name": task.name,
