@@ -17,8 +17,8 @@ from typing import NamedTuple
 PACKAGE = "ariacluster"
 """Our modules import each other as "ariacluster/state.js", and `index.js` as "ariacluster"."""
 
-_IMPORT = re.compile(r'^(import|export) (?:\{([^}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
-_EXPORT_LIST = re.compile(r"^export \{([^}]*)\};", re.MULTILINE)
+_IMPORT = re.compile(r'^(import|export) (?:\{([^{}]*)\}|\* as (\w+)) from "([^"]+)";', re.MULTILINE)
+_EXPORT_LIST = re.compile(r"^export \{([^{}]*)\};", re.MULTILINE)
 _EXPORT = re.compile(r"^export (?=(?:const|class|function|async function) (\w+))", re.MULTILINE)
 _EXPORT_DEFAULT = re.compile(r"^export default ", re.MULTILINE)
 
