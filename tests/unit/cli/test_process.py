@@ -210,13 +210,13 @@ async def test_ctrl_c_is_silent_while_the_program_is_loaded() -> None:
 
 
 async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: ServedApi) -> None:
-    await site.put("pending")
+    [task] = await site.put("pending")
     screen, other = pty.openpty()
     process = await launch("rm", "--all", url=api.url, stdin=other, stdout=other)
     os.close(other)
     assert process.stderr is not None
     wanted = await asyncio.wait_for(process.stderr.readuntil(b"[y/N] "), 20)
-    assert wanted.decode() == "Remove 1 download? [y/N] "
+    assert wanted.decode() == f"file-1.bin  {task} (pending)\nRemove 1 download? [y/N] "
     process.send_signal(signal.SIGINT)
     _, err = await asyncio.wait_for(process.communicate(), 20)
     os.close(screen)
