@@ -71,7 +71,7 @@ async def test_machines_join_die_and_are_replaced(home: Home) -> None:  # noqa: 
     await laptop.run("ariacluster add https://example.org/waiting.bin")
     laptop.enter((await status_shows(laptop, "ariacluster node rm nas"))[0])
     choice = await laptop.shows(r"(\d) +Save them on workstation[\s\S]*Your choice")
-    assert "holiday.mkv" in laptop.output and "deliver_to" in laptop.output
+    assert "holiday.mkv" in laptop.output and "send new downloads to nas" in laptop.output
     laptop.answer(choice[1])
     removal = await laptop.ends(0)
     await status_shows(laptop, "2 downloads need attention")

@@ -57,7 +57,7 @@ window.addEventListener("error", ({ target }) => {
 
 UNUSED_IN_TEMPLATE = (
     r"@import url[^@;]*;",
-    r'<script defer src="[^"]*/(quasar\.|lang/)[^"]*"></script>',
+    r'<script defer src="[^"]*/(quasar\.|lang/)[^"/]*"></script>',
     r'import DOMPurify from "dompurify";',
 )
 """Quasar with its style sheets, and the sanitizer for `ui.html`. They would be more than half of what a browser loads."""
