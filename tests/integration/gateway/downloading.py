@@ -20,6 +20,8 @@ MARKS = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(
 LARGE = random.Random(1).randbytes(8_000_000)
 SMALL = LARGE[:50_000]
 
+MAX_LOG_LINES = 30
+
 
 def small_file(request: Request) -> Response:
     return file(request, SMALL)
@@ -45,8 +47,16 @@ async def wait_for(node: Node, task_id: str, condition: Callable[[Task], object]
     try:
         await until(is_met, "the task gets there", timeout=timeout)
     except TimeoutError:
-        raise AssertionError(f"{task['url']} is still {task['status']}: {task['reason']} {messages(task)}") from None
+        summary = f"{task['url']} is still {task['status']}: {task['reason']} {messages(task)}"
+        raise AssertionError("\n".join([summary, *await _log_lines_about(node, task_id)])) from None
     return task
+
+
+async def _log_lines_about(node: Node, task_id: str) -> list[str]:
+    """Return the node's last log lines about the task, or about aria2 and the worker, which can hold up every task."""
+    subjects = (f"task={task_id}", 'event="aria2 ', 'event="worker ', 'event="node ')
+    lines = (await node.process.text()).splitlines()
+    return [line for line in lines if any(subject in line for subject in subjects)][-MAX_LOG_LINES:]
 
 
 async def ended(node: Node, task_id: str) -> Task:

@@ -136,7 +136,10 @@ async def link_to_metalink_expires(node: Node, path: str) -> None:
 async def new_link_on_the_same_server_has_another_date(node: Node) -> None:
     def serve(request: Request) -> Response:
         body, day = (NEW, 2) if request.path == "/new" else (OLD, 1)
-        return file(request, body, {"ETag": f'"{day}"', "Last-Modified": f"Wed, 0{day} Jan 2025 00:00:00 GMT"})
+        response = file(request, body, {"ETag": f'"{day}"', "Last-Modified": f"Wed, 0{day} Jan 2025 00:00:00 GMT"})
+        if body is OLD:  # On a busy machine, the old file would be complete before the node learns of the new link.
+            response.cut, response.cut_when = 3_000_000, asyncio.Event()
+        return response
 
     async with scripted(serve) as server:
         task_id = await add(node, f"{server.url}/old", options=SLOW | {"max-download-limit": "1500K"})
