@@ -5,6 +5,7 @@ import re
 import shlex
 import time
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from tests.support import nodes
 from tests.support.cli import ariacluster
 from tests.support.folders import files_in
 from tests.support.nodes import Cluster
+from tests.support.processes import until
 from tests.support.servers import index_sites
 from tests.support.servers.folder_servers import find_program
 from tests.support.servers.index_sites import FILES, SITES, page, path_of
@@ -143,6 +145,32 @@ async def test_listing_and_files_log_in_once(cluster: Cluster) -> None:
         group, _ = await ended(cluster, "/groups", {"url": f"{server.url}/pub/", "name": "login"})
     assert group["status"] == "completed"
     assert sum(request.path == "/pub/login" for request in server.requests) == 1
+
+
+async def test_file_under_way_does_not_inflate_the_estimated_size(cluster: Cluster) -> None:
+    def serve(request: Request) -> Response:
+        if not path_of(request):
+            return page("small.bin", "large.bin")
+        if request.method == "HEAD":  # Without an answer, the listing has no sizes.
+            return Response(405)
+        if "small" in request.path:
+            return file(request, b"a")
+        return replace(file(request, bytes(8_000_000)), cut=3_000_000, cut_when=asyncio.Event())
+
+    async def group_under_way() -> dict[str, Any] | None:
+        [group] = await cluster.tasks([group_id])
+        has_small_file = group["group"]["files_by_status"].get("completed") == 1
+        return group if has_small_file and group["completed_bytes"] > 2_000_000 else None
+
+    async with scripted(serve) as server:
+        request = {"url": f"{server.url}/pub/", "name": "estimate", "defaults": {"options": {"split": "1"}}}
+        status, added = await cluster.nodes[0].post("/groups", request)
+        assert status == 200, added
+        group_id = added["task"]["id"]
+        group = await until(group_under_way, "one file has arrived, and the other has begun", timeout=30)
+        await cluster.nodes[0].call("DELETE", f"/tasks/{group_id}")
+    assert group and group["group"]["unsized_count"] == 2
+    assert group["total_bytes"] == group["completed_bytes"]
 
 
 @pytest.mark.slow
