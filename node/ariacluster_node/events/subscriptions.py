@@ -305,7 +305,7 @@ class EventHub:
             if not subscription.knows_nodes:
                 subscription.knows_nodes = True
                 all_nodes = all_nodes or encode_frame(
-                    Nodes(nodes=[msgspec.structs.asdict(n) for n in self._nodes.values()], whole=True)
+                    Nodes(nodes=[_json_fields(node) for node in self._nodes.values()], whole=True)
                 )
                 subscription.put(all_nodes)
             elif delta:
@@ -462,15 +462,21 @@ class EventHub:
             subscription.end(code, reason)
 
 
+def _json_fields(resource: msgspec.Struct) -> dict[str, Any]:
+    """Return the fields of a resource by their names in the API, which may differ from those in Python."""
+    return dict(zip(resource.__struct_encode_fields__, msgspec.structs.astuple(resource), strict=True))
+
+
 def _changed_fields(before: msgspec.Struct, after: msgspec.Struct) -> dict[str, Any]:
     """Return the changed fields and the `id`; empty if nothing has changed."""
-    new = {name: value for name in after.__struct_fields__ if (value := getattr(after, name)) != getattr(before, name)}
-    return {"id": getattr(after, "id"), **new} if new else {}  # noqa: B009
+    old, new = _json_fields(before), _json_fields(after)
+    changed = {name: value for name, value in new.items() if value != old[name]}
+    return {"id": new["id"], **changed} if changed else {}
 
 
 def _node_change(before: NodeResource | None, after: NodeResource, pulse: bool) -> dict[str, Any]:
     if before is None:
-        return msgspec.structs.asdict(after)
+        return _json_fields(after)
     change = _changed_fields(before, after)
     return change if pulse or change.keys() - VOLATILE_FIELDS - {"id"} else {}
 
