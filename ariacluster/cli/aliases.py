@@ -30,7 +30,7 @@ ALIASES = [
     Alias("task", ""),
     Alias("group ls", "ls --all --folders"),
     Alias("group show", "show", {"--status": "--files", "--all": "--files=all", "-a": "--files=all"}),
-    Alias("group", ""),
+    Alias("group sync", "sync"),
     Alias("create", "add"),
     Alias("tasks", "ls"),
     Alias("workers", "node status"),

@@ -115,6 +115,11 @@ def test_output_has_no_forbidden_noun() -> None:
     assert [text for text in texts if FORBIDDEN.search(text)] == []
 
 
+def test_group_is_no_prefix_of_other_verbs() -> None:
+    """`group rm --all` never existed. As `rm --all`, it would remove single files, too."""
+    assert expand(["group", "rm", "--all"]) == ["group", "rm", "--all"]
+
+
 def test_aliases_expand_to_valid_commands() -> None:
     for old, new in OLD_SPELLINGS.items():
         assert expand(old.split()) == new.split()
