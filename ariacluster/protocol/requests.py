@@ -104,11 +104,16 @@ class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     min_size: Limit = 0
     stored_on: str = ""
 
+    @property
+    def chosen_node(self) -> str:
+        """The name or id of the node to which the filter is limited, or empty. Bulk actions delete files only there."""
+        return self.stored_on or self.node or ""
+
 
 class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `POST /tasks/bulk`: apply one of `TASK_BULK_ACTIONS` to all matching tasks. An empty filter is
     refused. `dry_run`: only report which tasks match, and how many bytes `delete` would free. `node`: where to `move`
-    or `copy` them; finished files leave the node `matching.stored_on`. `changes`: for `edit`."""
+    or `copy` them; finished files leave the node `matching.stored_on` or `matching.node`. `changes`: for `edit`."""
 
     action: str
     matching: TaskFilter

@@ -479,8 +479,8 @@ async def login(
 ) -> int:
     """Give failed downloads a password, token or cookie.
 
-    They continue where they stopped. The login replaces the stored passwords and secret headers, which may be somebody
-    else's. A filter selects only downloads that need a login, and they must all be on the same server.
+    They continue where they stopped. The login is for these downloads only, and replaces their passwords and secret headers,
+    which may be somebody else's. A filter selects only downloads that need a login, and they must all be on the same server.
     """
     output = invocation.output
     async with invocation.client() as client:
@@ -578,6 +578,8 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
         preview = BulkResult.total([])
         if action is DELETE and not yes:
             parts, preview = await client.preview_deletion(parts)
+        if parts and preview.refused_count:
+            output.note(f"Skipping {plural(preview.refused_count, 'download')} with files outside this filter.")
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
             names = await _first_names(client, parts) if action in (CANCEL, REMOVE, DELETE) else []

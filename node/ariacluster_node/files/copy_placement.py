@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from ariacluster.domain.errors import Conflict
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.cluster_state import INACTIVE
@@ -108,7 +108,7 @@ def _is_stranded(task: Task, folders: Folders) -> bool:
     return any(node.may_run(task.spec.node, task.spec.tags.items()) for node in nodes)
 
 
-def folder_to_leave(task: Task, held: list[str], target: Member, source: Member | None) -> str:
+def folder_to_leave(task: Task, held: list[str], target: Member, source: Member | RemovedMember | None) -> str:
     """Return the folder that a move empties, by default the first that has `held` the files. Raises `Conflict` if none can."""
     if source is not None and source.folder not in held:
         raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")

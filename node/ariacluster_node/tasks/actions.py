@@ -8,7 +8,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import Conflict, InvalidTransition, NoQuorum, NotFound, StaleAttempt, TaskNotFound
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of, spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
@@ -99,7 +99,7 @@ class TaskActions:
         """Have the files of these tasks checked: a user may have deleted them."""
         await self._submissions.refresh_copies(task_ids)
 
-    async def move(self, task_id: str, target: Member, source: Member | None = None) -> TaskResource:
+    async def move(self, task_id: str, target: Member, source: Member | RemovedMember | None = None) -> TaskResource:
         """Move a task to another node, with its partial files if they are reachable. Raises `Conflict` if the task
         can't run there. Needs recent status reports. The files of a completed task or a group leave `source`, by default
         their first location, once they have arrived."""

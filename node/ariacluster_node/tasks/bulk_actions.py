@@ -145,7 +145,7 @@ class BulkActions:
         state, spared = self._replica.state, {}
         folders = folders_of(state.members)
         deletes = request.action == "delete"
-        node_name = request.matching.node or request.matching.stored_on
+        node_name = request.matching.chosen_node
         node = self._node_actions.find_ever(node_name) if deletes and node_name else None
         async for task_id in in_turns(found if node else sorted(state.groups.keys() & found)):
             if (task := state.tasks.get(task_id)) is None:
@@ -187,13 +187,13 @@ class BulkActions:
         if request.action in ("move", "copy"):
             if request.node is None:
                 raise InvalidInput("request.no_node", action=request.action, field="node")
-            target, stored_on = self._node_actions.named(request.node), request.matching.stored_on
+            target, source = self._node_actions.named(request.node), request.matching.chosen_node
             change = partial(self._task_actions.copy, target=target)
             if request.action == "move":
                 change = partial(
                     self._task_actions.move,
                     target=target,
-                    source=self._node_actions.find(stored_on) if stored_on else None,
+                    source=self._node_actions.find_ever(source) if source else None,
                 )
         else:
             if request.changes in (None, TaskPatch()):

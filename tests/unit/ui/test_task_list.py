@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.task import TaskState, name_of
+from ariacluster.domain.member import DRAINED_AT_START, Member
+from ariacluster.domain.task import CopyJob, TaskState, name_of
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
-from ariacluster_node.state.commands import Cancel
+from ariacluster_node.state.commands import Cancel, Drain, WantCopy
 from ariacluster_ui import app
 from ariacluster_ui.actions import confirm_and_undo, pending_removals
 from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
@@ -19,6 +20,7 @@ from ariacluster_ui.pages import task_list
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, allowed_actions, matching_filter
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
 from tests.support.fakes.busy_site import BusySite, busy_site
+from tests.support.models.copy_cluster import report
 from tests.support.processes import until
 from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit
@@ -160,6 +162,18 @@ async def run(visitor: Visitor, action: str, ids: list[str] | None = None, *, re
     """Run an action on these tasks, or on everything that matches the view."""
     event = {"action": action, "ids": ids or [], "all": ids is None, "request": request}
     await visitor.emit(TaskList, "action", event)
+
+
+async def copy_two_files(cluster: BusySite) -> tuple[list[str], Member]:
+    """Give two completed downloads of the first node a copy on the second. Return their ids, and the second node."""
+    downloader, copier = (cluster.state.members[node.me.id] for node in cluster.nodes[:2])
+    completed = (cluster.state.tasks[task_id] for task_id in cluster.ids("completed"))
+    ids = [task.id for task in completed if task.node == downloader.id][:2]
+    await cluster.site.stop_services(copier.name)  # It would try to fetch the files, which are on no disk.
+    for task_id in ids:
+        await cluster.site.commit(WantCopy(task_id, copier.folder, CopyJob.USER))
+        await cluster.site.commit(report(cluster.state.tasks[task_id], copier.folder, arrived=True))
+    return ids, copier
 
 
 class TestList:
@@ -307,6 +321,50 @@ class TestListActions:
         await visitor.emit(Dialog, "confirm", {})
         await until(lambda: not cluster.ids(*states), "it is done")
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
+
+    @pytest.mark.parametrize("tab", ["all", "completed"])
+    @pytest.mark.parametrize("is_ticked", [True, False])
+    async def test_save_to_frees_the_node_of_the_filter(
+        self, cluster: BusySite, visitor: Visitor, tab: str, is_ticked: bool
+    ) -> None:
+        attic = await cluster.site.add("attic")
+        target = cluster.state.members[attic.me.id]
+        ids, copier = await copy_two_files(cluster)
+        await show(visitor, show=tab, node=copier.name)
+        await run(visitor, "save_to", ids if is_ticked else None)
+        [_, present] = (await visitor.shown(Dialog)).props["fields"]
+        assert present["options"][1]["label"] == f"Remove them from {copier.name}"
+        await visitor.emit(Dialog, "confirm", {"deliver_to": target.name, "present": "remove"})
+        await until(lambda: not visitor.all(Dialog), "the dialog is closed")
+        new_copies = [cluster.state.tasks[task_id].copy_in(target.folder) for task_id in ids]
+        assert [copy and copy.replaces for copy in new_copies] == [copier.folder] * 2
+
+    @pytest.mark.parametrize("action", ["remove", "delete"])
+    async def test_question_says_which_downloads_are_spared(
+        self, cluster: BusySite, visitor: Visitor, action: str
+    ) -> None:
+        ids, copier = await copy_two_files(cluster)
+        await show(visitor, show="completed", node=copier.name)
+        await run(visitor, action)
+        [warning] = (await visitor.shown(Dialog)).props["warnings"]
+        assert warning.startswith("Deleting skips 2 downloads")
+        await visitor.emit(Dialog, "confirm", {"delete": True})
+        await until(lambda: not visitor.all(Dialog), "the dialog is closed")
+        assert cluster.state.tasks.keys() >= set(ids)
+
+    async def test_nothing_is_offered_if_all_downloads_are_spared(self, cluster: BusySite, visitor: Visitor) -> None:
+        [first, _], copier = await copy_two_files(cluster)
+        await show(visitor, show="completed", node=copier.name, q=name_of(cluster.state.tasks[first]))
+        await run(visitor, "delete")
+        dialog = await visitor.shown(Dialog)
+        assert (dialog.props["action"], len(dialog.props["warnings"])) == ("", 1)
+
+    async def test_node_that_starts_drained_is_known_as_such(self, cluster: BusySite, visitor: Visitor) -> None:
+        """The flag has another name in the API. The web app needs it to offer no such node under "Save to"."""
+        small = (await cluster.site.add("small")).me
+        await until(lambda: small.id in visitor.store.nodes, "the web app knows the node")
+        await cluster.site.commit(Drain(small.id, DRAINED_AT_START))
+        await until(lambda: visitor.store.nodes[small.id].drained_at_start, "the web app knows that it is drained")
 
     async def test_cancel_of_selected_tasks_needs_confirmation(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)

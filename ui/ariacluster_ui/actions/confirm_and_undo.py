@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.resources import BulkResult, TaskResource
 from ariacluster.units import format_size
 from ariacluster_ui.dialog import checkbox_field, open_dialog
 from ariacluster_ui.i18n import t
@@ -41,6 +41,7 @@ class Confirmation(NamedTuple):
     deletable: "Target"
     nodes: Sequence[str] = ()
     """The names of the nodes that have these files."""
+    warnings: Sequence[str] = ()
 
 
 class Target(Protocol):
@@ -90,13 +91,11 @@ class ManyTasks(NamedTuple):
     """All downloads that match one of the filters; messages use their number.
 
     `all_matching`: the user chose everything that matches the filter of the list, on every page.
-    `spared`: the number of further downloads that a dry run has refused, and the first reason.
     """
 
     filters: Sequence[TaskFilter]
     number: int
     all_matching: bool = False
-    spared: tuple[int, str] = (0, "")
 
     @classmethod
     def with_ids(cls, ids: Sequence[str]) -> Self:
@@ -107,11 +106,15 @@ class ManyTasks(NamedTuple):
         """Return those that have one of the statuses. The filters must have ids, because they lose their own statuses."""
         return self._replace(filters=[replace(part, status=list(statuses)) for part in self.filters])
 
+    def on_node(self, node: str) -> Self:
+        """Return those that run on the node or have files there; all of them if `node` is empty."""
+        return self._replace(filters=[replace(part, node=node) for part in self.filters]) if node else self
+
     async def run(self, store: Store, action: str, **values: Any) -> Result:
         """`action`: one of `ACTIONS`, or of the API. `values`: for `bulk_action`."""
         request = (action in ACTIONS and ACTIONS[action].request) or action
         changed: list[str] = []
-        unchanged, reason = self.spared
+        unchanged, reason = 0, ""
         for part in self.filters:
             result = await store.client.bulk_action(request, part, **values)
             changed += result.done
@@ -125,18 +128,31 @@ class ManyTasks(NamedTuple):
         return t(f"tasks.done.{action}", n=self.number)
 
     async def confirmation(self, store: Store, action: str) -> Confirmation:
-        key, n, size, deletable = f"tasks.ask.{action}", self.number, 0, self
-        nodes: list[str] = []
+        key, n = f"tasks.ask.{action}", self.number
+        parts, preview = self.filters, BulkResult.total([])
         if action in ("remove", "delete"):
             parts, preview = await store.client.preview_deletion(self.filters)
-            deletable = self._replace(filters=parts, spared=refusals(preview))
-            size, nodes = preview.freed_bytes, preview.freed_on
-            if action == "delete":
-                n = preview.done_count  # The question leaves out the downloads that are spared.
-        text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(size))
-        if action == "delete" and nodes:
-            text = f"{t('tasks.ask.delete.nodes', nodes=nodes)} {text}"
-        return Confirmation(t(key, n=n), text, t(f"{key}.yes", n=n), t("tasks.ask.no", n=n), size, deletable, nodes)
+        spared = preview.refused_count
+        warnings = [t("tasks.ask.spared", n=spared)] if spared else []
+        if action == "delete":
+            n = preview.done_count
+            if not n:
+                return Confirmation(t("tasks.ask.nothing_to_delete"), "", "", "", 0, self, warnings=warnings)
+        elif not preview.freed_bytes:  # The question has no checkbox for the files, so nothing is spared.
+            warnings = []
+        text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(preview.freed_bytes))
+        if action == "delete" and preview.freed_on:
+            text = f"{t('tasks.ask.delete.nodes', nodes=preview.freed_on)} {text}"
+        return Confirmation(
+            heading=t(key, n=n),
+            text=text,
+            action=t(f"{key}.yes", n=n),
+            cancel=t("tasks.ask.no", n=n),
+            deletable_bytes=preview.freed_bytes,
+            deletable=self._replace(filters=parts),
+            nodes=preview.freed_on,
+            warnings=warnings,
+        )
 
 
 class TaskActions:
@@ -169,13 +185,22 @@ class TaskActions:
             await self._run_now(chosen, deletable if chosen == "delete" else target)
             await self.on_change()
 
-        heading, text, label, cancel, size, deletable, nodes = question
+        heading, text, label, cancel, size, deletable, nodes, warnings = question
         fields = []
         if action == "remove" and size:
             key = "task.ask.remove.files_on" if len(nodes) > 1 else "task.ask.remove.files"
             fields.append(checkbox_field("delete", t(key, size=format_size(size), nodes=nodes)))
         with self._layout.client.content:
-            open_dialog(heading, text, action=label, cancel=cancel, submit=submit, fields=fields, danger=True)
+            open_dialog(
+                heading,
+                text,
+                action=label,
+                cancel=cancel,
+                submit=submit,
+                fields=fields,
+                danger=bool(label),
+                warnings=warnings,
+            )
 
     async def _run_now(self, action: str, target: Target) -> None:
         result = await target.run(self._layout.store, action)

@@ -89,19 +89,24 @@ async def keep_here(client: NodeClient, task: TaskResource) -> None:
     await client.edit(task.id, TaskPatch(deliver_to=target))
 
 
-def ask_for_many(store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Awaitable[None]]) -> None:
+def ask_for_many(
+    store: Store, tasks: ManyTasks, on_saved: Callable[[Result], Awaitable[None]], source: str = ""
+) -> None:
+    """Open the dialog for several downloads. If the list is filtered by a node, only that `source` loses files."""
+
     async def submit(values: dict[str, Any]) -> None:
         if not (target := str(values.get("deliver_to", ""))):
             raise InvalidInput("save_to.missing", field="deliver_to")
         action = "move" if values.get("present") == REMOVE else "copy"
         # The finished ones come first, because the edit may complete a download.
-        finished = await tasks.with_status("completed").run(store, action, node=target)
+        finished = await tasks.with_status("completed").on_node(source).run(store, action, node=target)
         # A folder is unfinished again while it is copied, and must not be changed twice.
         others = ManyTasks.with_ids(sorted(set(_ids_of(tasks)) - set(_ids_of(finished.changed))))
         unfinished = await others.with_status(*UNFINISHED).run(store, "edit", changes=TaskPatch(deliver_to=target))
         await on_saved(_combined(finished, unfinished))
 
-    options = [(KEEP, t("save_to.many.keep"), ""), (REMOVE, t("save_to.many.remove"), t("save_to.many.remove_help"))]
+    remove_label = t("save_to.many.remove_from", node=source) if source else t("save_to.many.remove")
+    options = [(KEEP, t("save_to.many.keep"), ""), (REMOVE, remove_label, t("save_to.many.remove_help"))]
     fields = [
         save_to_field("", t("save_to.choose"), nodes_only=True),
         radio_field("present", t("save_to.many.present"), KEEP, options),

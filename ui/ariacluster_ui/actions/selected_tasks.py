@@ -10,6 +10,7 @@ from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, move_man
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, matching_filter
+from ariacluster_ui.presenters.tasks import node_of_view
 
 
 class ListActions(TaskActions):
@@ -37,7 +38,7 @@ class ListActions(TaskActions):
         elif not action.bulk or (len(ids) == 1 and (action.form or name in ("cancel", "delete"))):
             await self._open_dialog(name, ids[0])
         elif action.form:
-            self._open_form(name, ManyTasks.with_ids(ids))
+            self._open_form(name, ManyTasks.with_ids(ids), view)
         elif action.delayed:
             with self._layout.showing_errors():
                 await self._removals.add(ids)
@@ -64,11 +65,11 @@ class ListActions(TaskActions):
                 parts = await self._layout.store.client.freeze_filter(matching, exclude=self.removed_ids)
             target = ManyTasks(parts, sum(len(part.ids) for part in parts), all_matching=True)
             if ACTIONS[action].form:
-                self._open_form(action, target)
+                self._open_form(action, target, view)
             else:
                 await self.run(action, target)
 
-    def _open_form(self, action: str, target: ManyTasks) -> None:
+    def _open_form(self, action: str, target: ManyTasks, view: dict[str, Any]) -> None:
         async def report(result: Result) -> None:
             if result.changed is not None:
                 self._layout.toast(result.changed.done_text(action), tone="ok")
@@ -84,7 +85,7 @@ class ListActions(TaskActions):
 
         with self._layout.client.content:
             if action == "save_to":
-                ask_for_many(self._layout.store, target, report)
+                ask_for_many(self._layout.store, target, report, node_of_view(view))
             elif action == "edit":
                 edit_many(self._layout, target.number, run)
             else:

@@ -299,6 +299,11 @@ def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def node_of_view(query: Mapping[str, Any]) -> str:
+    """Return the node that a result of `list_query` is filtered by, or an empty string."""
+    return str(query["node"] or query.get("files", {}).get("stored_on", ""))
+
+
 def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
     """Return rows for `controls/group_changes.js`, with a reason for each path."""
     rows = []
