@@ -8,18 +8,20 @@ GLOBAL_OPTIONS_WITH_VALUE = ("-o", "--output", "--url")
 
 
 class Alias(NamedTuple):
+    """An earlier spelling of a command, and how to rewrite it."""
+
     old: str
     """The first words of the command line."""
     new: str
     """The words and options that replace them."""
     options: Mapping[str, str] = {}
-    """Options with another spelling now. An empty one is dropped; so is its value, if the key has a placeholder for it."""
+    """The new spelling of each old option. An empty one drops the option; a key such as `--limit N` drops its value, too."""
     only_with: tuple[str, ...] = ()
     """If not empty, the alias applies only if one of these options is given."""
     later_arguments: str = ""
     """The option that now takes each argument after the first."""
-    only_reads: bool = False
-    """Whether the alias must not apply to an argument `KEY=VALUE`, with which the new command would change something."""
+    refuses_assignment: bool = False
+    """If true, the alias doesn't apply when an argument is `KEY=VALUE`: `settings get a=1` must not change a setting."""
 
 
 ALIASES = [
@@ -46,7 +48,7 @@ ALIASES = [
     Alias("node ls", "node status"),
     Alias("node show", "node status"),
     Alias("node undrain", "node drain --undo"),
-    Alias("settings get", "settings", only_reads=True),
+    Alias("settings get", "settings", refuses_assignment=True),
     Alias("settings set", "settings"),
     Alias("cluster status", "status"),
     Alias("token ls", "token list"),
@@ -74,7 +76,7 @@ def _apply(alias: Alias, arguments: list[str]) -> list[str]:
     options = [part for argument in after[:end] for part in _split_short_options(alias.options, argument)]
     if alias.only_with and set(alias.only_with).isdisjoint(options):
         return arguments
-    if alias.only_reads and any("=" in after[position] for position in _word_positions(after)):
+    if alias.refuses_assignment and any("=" in after[position] for position in _word_positions(after)):
         return arguments
     after = [*_respell_options(alias.options, options), *after[end:]]
     if alias.later_arguments:

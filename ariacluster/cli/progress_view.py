@@ -60,13 +60,14 @@ def view_for(output: Output) -> View:
     return LinesView(output) if output.for_people else RecordsView(output)
 
 
-class _NewNotes:
+class _PrintedNotes:
     """Remembers the sentences that were printed. Many downloads may wait for the same node."""
 
     def __init__(self) -> None:
         self._printed: set[str] = set()
 
-    def among(self, sentences: Sequence[str]) -> list[str]:
+    def take_new(self, sentences: Sequence[str]) -> list[str]:
+        """Return the sentences that were not printed yet, and count them as printed."""
         new = [sentence for sentence in sentences if sentence not in self._printed]
         self._printed.update(new)
         return new
@@ -101,7 +102,7 @@ class LinesView(RecordsView):
     def __init__(self, output: Output) -> None:
         super().__init__(output)
         self._problem = ""
-        self._new_notes = _NewNotes()
+        self._printed_notes = _PrintedNotes()
 
     def changed(self, task: TaskResource) -> None:
         cell = task_state(task.status)
@@ -110,7 +111,8 @@ class LinesView(RecordsView):
         if more := " ".join(places) or short_status(task):
             line.append(f"  {plain(more)}", style="dim")
         self._output.sentence(line)
-        for step in (*(note for note in self._new_notes.among(obstacles(task)) if note != more), *next_steps(task)):
+        notes = [note for note in self._printed_notes.take_new(obstacles(task)) if note != more]
+        for step in (*notes, *next_steps(task)):
             self._output.note(plain(step))
         if places:
             for note in kept_notes(task):
@@ -141,7 +143,7 @@ class LiveView:
         self._task_speeds: dict[str, float] = {}
         self._began = time.monotonic()
         self._redraws = 0
-        self._new_notes = _NewNotes()
+        self._printed_notes = _PrintedNotes()
         self._watch: Watch | None = None
 
     def __enter__(self) -> None:
@@ -158,13 +160,13 @@ class LiveView:
         if is_finished(task):
             self._task_speeds.pop(task.id, None)
             self._output.lines(finished_lines(task, self._output.width))
-            for line in (*locations(task), *self._new_notes.among(obstacles(task)), *next_steps(task)):
+            for line in (*locations(task), *self._printed_notes.take_new(obstacles(task)), *next_steps(task)):
                 self._output.sentence(Text(f"  {plain(line)}"))
             for note in kept_notes(task):
                 self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
         else:
             # The task's row has no room for the whole reason.
-            for line in self._new_notes.among(obstacles(task)):
+            for line in self._printed_notes.take_new(obstacles(task)):
                 self._output.sentence(Text(plain(f"! {line}"), style="yellow"))
 
     def gone(self, task: TaskResource) -> None:

@@ -68,7 +68,7 @@ class Selection(NamedTuple):
 
     @property
     def is_single(self) -> bool:
-        """Whether it can only be one download. `-o json` then prints an object instead of a list."""
+        """Whether the user has named exactly one download. `-o json` then prints an object instead of a list."""
         return len(self.names) == 1 and self.names != ["-"]
 
 
@@ -98,8 +98,8 @@ def with_selection(*, default_is_all: bool = False, not_both: str = NAMES_OR_FIL
                 )
             return await work(invocation, Selection(names or [], matching), **options)
 
-        shared = list(inspect.signature(run).parameters.values())[:-1]
-        own = list(inspect.signature(work).parameters.values())[2:]
+        *shared, _options = inspect.signature(run).parameters.values()
+        _invocation, _selection, *own = inspect.signature(work).parameters.values()
         parameters = [*shared, *(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own)]
         # typer reads the options from the signature.
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]

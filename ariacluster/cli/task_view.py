@@ -215,7 +215,7 @@ def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whol
 
 
 def _reason_in_list(task: TaskResource) -> str:
-    """The commands have no id, so that downloads with the same reason share a footnote."""
+    """Return the note below a row. Its commands say NAME, so that downloads with the same reason share a footnote."""
     reason = reason_text(task)
     if task.login_host or (task.needs_login and (task.can_keep or task.hosts_to_trust)):
         return f"{reason} See how: ariacluster show NAME"
@@ -265,7 +265,7 @@ def title(task: TaskResource) -> str:
     return f"{task.name}/ ({part}{units.plural(task.group.file_count, 'file')})"
 
 
-def first_names(tasks: Sequence[TaskResource]) -> str:
+def list_names(tasks: Sequence[TaskResource]) -> str:
     """Return a phrase such as `a.iso, b.iso, c.iso and 4 more`."""
     names = ", ".join(task.name for task in tasks[:MAX_NAMES])
     return f"{names} and {units.format_count(len(tasks) - MAX_NAMES)} more" if len(tasks) > MAX_NAMES else names

@@ -110,4 +110,4 @@ class AccessSettings(VueComponent, script="settings/access"):
 
 class SettingsForm(VueComponent, script="settings/form"):
     """The cluster settings (`values`, all text) and those of this browser. Emits `load`, `test` for a notification, and `save`
-    with what has changed. Its slots `access` and `programs` take the sections that are no cluster settings."""
+    with what has changed. Its slots `access` and `programs` take the sections that are not cluster settings."""

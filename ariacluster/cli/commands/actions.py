@@ -534,7 +534,7 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
             found = {task.id: task for task in [await find_task(client, ref) for ref in refs]}.values()
         size = sum(task.stored_bytes for task in found)
         refs = [task.id for task in found]  # a name may mean another task by the time of the answer
-        names = [f"{task.name}  {describe_task(task)}" for task in found]
+        names = [_line_for(task) for task in found]
         question = _question(action, plural(len(found), "download"), size)
         if all(task.spared_keepers for task in found):
             spared = sorted({name for task in found for name in task.spared_keepers})
@@ -582,7 +582,7 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
             output.note(f"Skipping {plural(preview.refused_count, 'download')} with files outside this filter.")
         if parts and not yes:
             selection = describe_selected(sum(len(part.ids) for part in parts), description)
-            names = await _first_names(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
+            names = await _lines_for_question(client, parts) if action in (CANCEL, REMOVE, DELETE) else []
             confirm_or_exit(output, names, _question(action, selection, preview.freed_bytes), yes)
         spared = replace(preview, done_count=0, done=[], freed_bytes=0, freed_on=[])
         result = BulkResult.total([spared, *[await client.bulk_action(action.name, part) for part in parts]])
@@ -593,13 +593,17 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
     return _print_bulk_result(invocation, action, result, {task.id: task.name for task in refused.values()})
 
 
-async def _first_names(client: NodeClient, parts: Iterable[TaskFilter]) -> list[str]:
+async def _lines_for_question(client: NodeClient, parts: Iterable[TaskFilter]) -> list[str]:
     """Return the lines that tell the user which tasks a question is about."""
     ids = [task_id for part in parts for task_id in part.ids]
-    lines = [f"{task.name}  {describe_task(task)}" for task in (await client.tasks_by_id(ids[:MAX_SHOWN])).values()]
+    lines = [_line_for(task) for task in (await client.tasks_by_id(ids[:MAX_SHOWN])).values()]
     if len(ids) > MAX_SHOWN:
         lines.append(f"… and {format_count(len(ids) - MAX_SHOWN)} more.")
     return lines
+
+
+def _line_for(task: TaskResource) -> str:
+    return f"{task.name}  {describe_task(task)}"
 
 
 def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResult, names: Mapping[str, str]) -> int:

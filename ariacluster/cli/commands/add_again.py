@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import can_ask, confirm
-from ariacluster.cli.task_view import first_names
+from ariacluster.cli.task_view import list_names
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Duplicate
 from ariacluster.protocol.groups import GroupCreate
@@ -30,7 +30,7 @@ async def offer_new_download(output: Output, client: NodeClient, found: Sequence
     for item in found:
         by_reason.setdefault(item.task.reason, []).append(item.task)
     for reason, tasks in by_reason.items():
-        text = f"You have downloaded {first_names(tasks)} already. {reason}"
+        text = f"You have downloaded {list_names(tasks)} already. {reason}"
         if can_ask(output):
             output.say(text, style="yellow")
         else:

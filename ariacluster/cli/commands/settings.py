@@ -175,7 +175,8 @@ def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
     if key == "slots":
         return {node.name: node.total_slots for node in nodes}
     if key in ("node_timeout", "forget_after"):
-        return {node.name: getattr(node, key) for node in [node for node in nodes if node.role == "leader"] or nodes}
+        leaders = [node for node in nodes if node.role == "leader"]
+        return {node.name: getattr(node, key) for node in leaders or nodes}
     return {}
 
 

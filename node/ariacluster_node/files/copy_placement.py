@@ -167,8 +167,8 @@ def _coming(task: Task, folders: Folders) -> set[str]:
 
 
 def lacks_copies(task: Task, folders: Folders) -> bool:
-    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders
-    and those that stay drained. A machine that is asleep keeps its copy, or can get one when it wakes."""
+    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` doesn't count lost
+    folders, or those that stay drained. A machine that is asleep keeps its copy, or can get one when it wakes."""
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
     asleep = {name for name, one in folders.items() if not one.takes_files and one.members[0].absence == "asleep"}

@@ -66,10 +66,10 @@ MAX_INVITATIONS = 100
 
 _ENDED = (TaskState.COMPLETED, TaskState.CANCELED)
 
-_ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
 MAX_SHOWN_SETTING_CHARS = 80
 """An event has room for several values of this length."""
 
+_ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
 _LOCKED = Refusal("forbidden", "join.locked")
 
 

@@ -85,7 +85,7 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     """
     for other in state.duplicates_of(spec):
         if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
-            shown = _within_reach(state, other, spec)
+            shown = _reachable_duplicate(state, other, spec)
             return Refusal("duplicate", message_about(shown, "refused.duplicate", state=shown.state), shown.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
         is_reusable = other.result and other.result.file_count == 1 and request_of(other.spec) == request_of(spec)
@@ -94,8 +94,8 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     return ""
 
 
-def _within_reach(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:
-    """Return the duplicate to tell the user about. If its node is offline, the file may have been downloaded again."""
+def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:
+    """Return `duplicate`, or another task with the same file if all nodes with the files of `duplicate` are offline."""
     folders = folders_of(state.members)
     for task in (duplicate, *islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)):
         holders = [folders[copy.folder] for copy in copies_with_files(task, folders)]

@@ -56,6 +56,19 @@ def _kept_elsewhere(task: Task, folder: str, folders: Folders) -> set[str]:
     return staying.intersection(occupied_folders(task)).union(other_keepers(task, folder, folders))
 
 
+class _Refusals:
+    """Counts the tasks that refuse an action, and keeps the first `MAX_REPORTED` for the response."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.items: list[BatchItem] = []
+
+    def add(self, task_id: str, error: AriaClusterError) -> None:
+        self.count += 1
+        if len(self.items) < MAX_REPORTED:
+            self.items.append(BatchItem(id=task_id, problem=problem_of(error)))
+
+
 class BulkActions:
     """Runs an action on many tasks."""
 
@@ -94,11 +107,10 @@ class BulkActions:
         found = await self._task_query.matching(selector)
         deletes = request.action == "delete"
         spared = await self._spared(request, selector, found) if request.action in DESTRUCTIVE_ACTIONS else {}
-        found, refused_count = [task_id for task_id in found if task_id not in spared], len(spared)
-        refused = [
-            BatchItem(id=task_id, problem=problem_of(Conflict(reason)))
-            for task_id, reason in islice(spared.items(), MAX_REPORTED)
-        ]
+        found = [task_id for task_id in found if task_id not in spared]
+        refusals = _Refusals()
+        async for task_id in in_turns(spared):
+            refusals.add(task_id, Conflict(spared[task_id]))
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
         sizes = await self._task_actions.stored_sizes(found if deletes else ())
         freed_bytes = sizes.total()
@@ -108,9 +120,9 @@ class BulkActions:
                 self._replica.check_own(task_id)
             return BulkResult(
                 done_count=len(found),
-                refused_count=refused_count,
+                refused_count=refusals.count,
                 done=found,
-                refused=refused,
+                refused=refusals.items,
                 freed_bytes=freed_bytes,
                 freed_on=freed_on,
             )
@@ -120,34 +132,32 @@ class BulkActions:
             for task_id, refusal in zip(chunk, await run(chunk), strict=True):
                 if refusal is None:
                     done.append(task_id)
-                    continue
-                refused_count += 1
-                if len(refused) < MAX_REPORTED:
-                    refused.append(BatchItem(id=task_id, problem=problem_of(refusal)))
+                else:
+                    refusals.add(task_id, refusal)
         # A retried task can have a second trouble behind the first, such as a target that is gone. It is in both lists.
-        remaining = self._advice(done) if retries_troubled else {}
-        for task_id, advice in remaining.items():
-            refused_count += 1
-            if len(refused) < MAX_REPORTED:
-                refused.append(BatchItem(id=task_id, problem=problem_of(advice)))
+        if retries_troubled:
+            for task_id, advice in self._advice(done).items():
+                refusals.add(task_id, advice)
         return BulkResult(
             done_count=len(done),
-            refused_count=refused_count,
+            refused_count=refusals.count,
             done=done,
-            refused=refused,
+            refused=refusals.items,
             freed_bytes=freed_bytes,
             freed_on=freed_on,
             ended_schedules=len(scheduled.intersection(done)),
         )
 
     async def _spared(self, request: BulkRequest, selector: TaskSelector, found: list[str]) -> dict[str, str]:
-        """Return the matching tasks of which more would be lost than the filter says, each with the reason."""
+        """Return the matching tasks that also have files outside the filter, each with the reason why it is skipped."""
         state, spared = self._replica.state, {}
         folders = folders_of(state.members)
         deletes = request.action == "delete"
         node_name = request.matching.chosen_node
         node = self._node_actions.find_ever(node_name) if deletes and node_name else None
-        async for task_id in in_turns(found if node else sorted(state.groups.keys() & found)):
+        # Without a node in the filter, only a group can match in part.
+        candidates = found if node else sorted(state.groups.keys() & found)
+        async for task_id in in_turns(candidates):
             if (task := state.tasks.get(task_id)) is None:
                 continue
             if selector.fits_in_part(task, deletes_files=deletes):

@@ -26,7 +26,7 @@ class Result(NamedTuple):
     unchanged: int = 0
     reason: str = ""
     needs_more: bool = False
-    """The `unchanged` ones still need attention after a retry. The node's reasons for that name terminal commands."""
+    """Whether the `unchanged` tasks need more than a retry. Their `reason` is then not shown: it names a terminal command."""
 
 
 class Confirmation(NamedTuple):
@@ -111,8 +111,10 @@ class ManyTasks(NamedTuple):
         return self._replace(filters=[replace(part, node=node) for part in self.filters]) if node else self
 
     async def run(self, store: Store, action: str, **values: Any) -> Result:
-        """`action`: one of `ACTIONS`, or of the API. `values`: for `bulk_action`."""
-        request = (action in ACTIONS and ACTIONS[action].request) or action
+        """Run one of `ACTIONS`, or a bulk action of the API, on all these tasks. `values`: for `bulk_action`."""
+        request = action
+        if action in ACTIONS:
+            request = ACTIONS[action].request or action
         changed: list[str] = []
         unchanged, reason = 0, ""
         for part in self.filters:
@@ -137,7 +139,10 @@ class ManyTasks(NamedTuple):
         if action == "delete":
             n = preview.done_count
             if not n:
-                return Confirmation(t("tasks.ask.nothing_to_delete"), "", "", "", 0, self, warnings=warnings)
+                heading = t("tasks.ask.nothing_to_delete")
+                return Confirmation(
+                    heading, text="", action="", cancel="", deletable_bytes=0, deletable=self, warnings=warnings
+                )
         elif not preview.freed_bytes:  # The question has no checkbox for the files, so nothing is spared.
             warnings = []
         text = t(f"{key}.{'all' if self.all_matching else 'some'}", n=n, size=format_size(preview.freed_bytes))

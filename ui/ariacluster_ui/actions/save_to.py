@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task import UNFINISHED_STATES
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import NodeResource, TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, Target
@@ -14,10 +15,8 @@ from ariacluster_ui.dialog import Field, open_dialog, radio_field, save_to_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.store import Store
 
-UNFINISHED = ("pending", "queued", "downloading", "paused", "delivering")
-
 KEEP, REMOVE = "keep", "remove"
-"""What happens to the present copy. For a single download, the id of the node that loses it stands for `REMOVE`."""
+"""The choices for the present copy. The dialog for one download offers the id of each node instead of `REMOVE`."""
 
 
 def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitable[None]]) -> None:
@@ -67,7 +66,8 @@ async def _save_one(client: NodeClient, task: TaskResource, values: dict[str, An
     if (copies := str(values.get("copies", ""))) != str(task.copies or ""):
         changes["copies"] = _parse_copies(copies)
     is_transfer = task.status == "completed" and bool(target)
-    if task.status != "completed" and target != ("" if task.group else task.deliver_to or ""):
+    shown_target = "" if task.group else task.deliver_to or ""
+    if task.status != "completed" and target != shown_target:
         changes["deliver_to"] = target or None
     if changes:
         await client.edit(task.id, msgspec.structs.replace(TaskPatch(), **changes))
@@ -102,7 +102,9 @@ def ask_for_many(
         finished = await tasks.with_status("completed").on_node(source).run(store, action, node=target)
         # A folder is unfinished again while it is copied, and must not be changed twice.
         others = ManyTasks.with_ids(sorted(set(_ids_of(tasks)) - set(_ids_of(finished.changed))))
-        unfinished = await others.with_status(*UNFINISHED).run(store, "edit", changes=TaskPatch(deliver_to=target))
+        unfinished = await others.with_status(*UNFINISHED_STATES).run(
+            store, "edit", changes=TaskPatch(deliver_to=target)
+        )
         await on_saved(_combined(finished, unfinished))
 
     remove_label = t("save_to.many.remove_from", node=source) if source else t("save_to.many.remove")

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from ariacluster.domain.task import TRANSITIONS
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, TaskActions
 from ariacluster_ui.actions.pending_removals import PendingRemovals
@@ -80,7 +81,7 @@ class ListActions(TaskActions):
 
         async def run(**values: Any) -> None:
             # A move of a finished download would take its files away, which "Save to" asks about.
-            tasks = target.with_status("pending", "queued", "downloading") if action == "move" else target
+            tasks = target.with_status(*sorted(TRANSITIONS["move"].sources)) if action == "move" else target
             await report(await tasks.run(self._layout.store, action, **values))
 
         with self._layout.client.content:

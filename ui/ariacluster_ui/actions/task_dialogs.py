@@ -187,10 +187,8 @@ class TaskDialogs(TaskActions):
             if host == "localhost" or contains(LOOPBACK, host):
                 qr_code, advice = "", t("task.share.loopback")
             else:
-                qr_code, advice = (
-                    segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2),
-                    t("task.share.scan"),
-                )
+                qr_code = segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2)
+                advice = t("task.share.scan")
             fields = [link_field("link", link.url, qr_code)]
             heading, text = t("task.share.ready"), f"{t(f'task.share.until.{lifetime}')} {advice}"
             with self._layout.client.content:

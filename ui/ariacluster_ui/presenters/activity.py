@@ -60,20 +60,22 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 """Icon and tone by kind. Kinds that only newer nodes know get a neutral icon."""
 
 SCHEDULING = frozenset({"task_assigned", "task_started", "task_released", "task_lost", "task_moved", "leader_elected"})
-"""Steps by which the cluster organizes its work. They are no outcome, so only a download's own history has them."""
+"""Steps by which the cluster organizes its work. They are not outcomes, so only a download's own history has them."""
 
 OUTCOMES = tuple(kind for kind in EVENT_ICONS if kind not in SCHEDULING)
 
-ACCESS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_created", "token_revoked")
+ACCESS_SETTINGS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_created", "token_revoked")
 
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
     "failed": ("task_failed", "task_attempt_failed", "task_error", "task_command_failed"),
     "tasks": tuple(kind for kind in OUTCOMES if kind.startswith(("task_", "files_"))),
     "nodes": tuple(
-        kind for kind in OUTCOMES if kind.startswith(("node_", "majority_", "cluster_")) and kind not in ACCESS_EVENTS
+        kind
+        for kind in OUTCOMES
+        if kind.startswith(("node_", "majority_", "cluster_")) and kind not in ACCESS_SETTINGS_EVENTS
     ),
-    "settings": ("settings_changed", "node_limits_changed", *ACCESS_EVENTS),
+    "settings": ("settings_changed", "node_limits_changed", *ACCESS_SETTINGS_EVENTS),
 }
 """The filters of the activity page, with the kinds that each one shows."""
 

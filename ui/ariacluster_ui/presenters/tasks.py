@@ -77,9 +77,9 @@ CELL_LEVELS = 9
 
 
 def short_row(task: TaskResource) -> dict[str, Any]:
-    """The progress of a task that is delivering is that of its transfers, without the blocked ones.
+    """Return the name, node, progress and speed of a task.
 
-    While it waits, it is that of its download.
+    A task that is delivering shows the progress of its running transfers, or 100 % while it waits for its target.
     """
     done, speed, percent = task.completed_bytes, task.download_speed, task.progress
     if task.has_lost_files:
