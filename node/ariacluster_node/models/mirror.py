@@ -47,7 +47,7 @@ _NO_ROW = FileRow(ManifestFile(name="", size=0, modified=0))
 
 
 class WrongContent(Unavailable):
-    """The bytes that were sent while the file arrived don't have its checksum."""
+    """The bytes that were sent while the file arrived don't have its checksum, or come from a download that has failed."""
 
 
 class Request(NamedTuple):
@@ -142,13 +142,20 @@ class _Reading:
         """A node has shown that it has the whole file."""
         self._awaited_id = ""
         """The mirror's download that was getting the file during this request, if any."""
+        self._has_failed = False
+        """A node has reported during this request that the file has failed, or is damaged."""
         self._hash = None
         if request.file.checksum and len(request.span) == request.file.size:
             self._hash, self._digest = start_hash(request.file.checksum, len(request.span))
 
     async def run(self) -> None:
         """Return once all bytes are in the output, and are known to be right."""
-        await self._read_all()
+        try:
+            await self._read_all()
+        except Unavailable as error:
+            if self._has_failed:  # The download may have failed its checksum before this request got to the last byte.
+                raise WrongContent(error.message) from None
+            raise
         if self._hash and self._hash.hexdigest() != self._digest:
             raise WrongContent("mirror.wrong_content")
 
@@ -167,6 +174,7 @@ class _Reading:
                 problems[place.group.id] = await self._read_from(place)
                 if self._is_done:
                     return
+            self._has_failed |= any(problems.values())
             if self._offset == before:
                 self.obstacle = await self._ensure_download(places, problems)
             if not self.obstacle:

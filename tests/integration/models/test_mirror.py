@@ -430,3 +430,20 @@ async def test_client_cannot_resume_after_wrong_bytes(cluster: Cluster) -> None:
         await task_when(node, task, lambda now: now["status"] in ("completed", "failed"), "ended")
         resumed = await request(node, resolve(served, WEIGHTS), headers={"Range": "bytes=100-"})
     assert (resumed.status, resumed.body == model[WEIGHTS]) == (200, True)
+
+
+async def test_slow_client_cannot_resume_after_the_download_has_failed(cluster: Cluster) -> None:
+    """The mirror has not read the whole file when it is deleted, so it can't see the wrong checksum itself."""
+    node = cluster.nodes[0]
+    async with upstream(cluster, model := new_model(30 * MB)) as served, AsyncExitStack() as stack:
+        served.replies = {WEIGHTS: Response(body=model[WEIGHTS][::-1])}
+        with served.holding(3 * MB):
+            weights = await stack.enter_async_context(opened(node, resolve(served, WEIGHTS)))
+            await weights.content.readexactly(100)
+        [task] = await tasks(node)
+        await task_when(node, task, lambda now: now["status"] == "failed", "failed")
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await weights.read()
+        served.replies = {}
+        resumed = await request(node, resolve(served, WEIGHTS), headers={"Range": "bytes=100-"})
+    assert (resumed.status, resumed.body == model[WEIGHTS]) == (200, True)
