@@ -177,7 +177,8 @@ async def test_sender_of_unfinished_input_is_refused_alone(site: Site, kind: str
         data = b"\x81\xff" + struct.pack(">QI", 15_000_001, 0) + bytes(15_000_000)
     else:
         head = "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
-        data = 15 * (b"GET / HTTP/1.1\r\nHost: localhost\r\n" + 120 * (b"X: " + 8_000 * b"a" + b"\r\n") + b"\r\n")
+        # These stay within the limits of headers. After some invalid requests, aiohttp would stop reading.
+        data = 15 * (b"GET / HTTP/1.1\r\nHost: localhost\r\n" + 60 * (b"X: " + 16_000 * b"a" + b"\r\n") + b"\r\n")
     with Host("127.0.0.10") as greedy:
         readers = [await greedy.send_more(site.holder.port, head, data) for _ in range(10)]
         reads = [asyncio.create_task(reader.read()) for reader in readers]
