@@ -86,7 +86,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     paths.TASK_FILES,
     "List the files of a task, and where they are",
     resources.TaskFilesResource,
-    parameters=(TASK_ID, AFTER, FILE_LIMIT, FILE_STATUS),
+    parameters=(AFTER, FILE_LIMIT, FILE_STATUS),
     errors=(Unavailable,),
     scope="downloads",
 )
@@ -211,8 +211,6 @@ async def share(request: web.Request) -> web.Response:
     paths.TASK_SHARE,
     "Revoke all links to the files of a task",
     Message,
-    parameters=(TASK_ID,),
-    errors=(TaskNotFound,),
     scope="downloads",
 )
 async def revoke_links(request: web.Request) -> web.Response:

@@ -107,3 +107,13 @@ async def test_docs_page_loads_no_external_resources(url: str) -> None:
                 assert "default-src 'none'" in policy and "unsafe" not in policy
         async with session.get(f"{url}/openapi.json") as answer:
             assert await answer.json() == msgspec.json.decode(msgspec.json.encode(document()))
+
+
+def test_every_path_that_names_something_can_answer_not_found() -> None:
+    without_404 = [
+        (method, path)
+        for path, methods in document()["paths"].items()
+        for method, about in methods.items()
+        if "{" in path and "404" not in about["responses"]
+    ]
+    assert without_404 == []
