@@ -1,7 +1,7 @@
 """Cluster formation on a LAN: simultaneous starts, and lossy, late or missing multicast.
 
 Time limits count from the last node's first `/livez` response, because starting ten Python programs takes several
-seconds on a small machine.
+seconds on a small machine. Ten nodes keep two cores busy while they join, so their tests run with nothing beside them.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ HEALED_WITHIN = 10.0
 LATE_AFTER = 20.0
 
 
+@pytest.mark.serial
 @pytest.mark.parametrize(
     "lost", [pytest.param(0, marks=pytest.mark.slow), 30], ids=lambda percent: f"{percent} percent lost"
 )
@@ -37,6 +38,7 @@ async def test_ten_nodes_started_at_once_form_one_cluster(storm: int, lost: int)
         assert len(await lab.clusters()) == 1
 
 
+@pytest.mark.serial
 @pytest.mark.slow
 @pytest.mark.parametrize("storm", range(STORMS))
 async def test_single_node_clusters_merge_when_multicast_starts_late(storm: int) -> None:
