@@ -206,7 +206,7 @@ async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_p
         page = await watched.open("/")
         await page.locator(".ac-sidebar").get_by_role("link", name="Activity").click()
         await expect(page.locator("h1")).to_have_text("Activity")
-        assert page.url == f"{outside}/activity"
+        await expect(page).to_have_url(f"{outside}/activity")  # NiceGUI sends the new page before its URL.
         await page.get_by_role("button", name="Failed").click()
         await page.reload()
         await expect(page.get_by_role("button", name="Failed")).to_have_attribute("aria-pressed", "true")

@@ -22,6 +22,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
     monkeypatch.setattr(membership_module, "SEARCH_INTERVAL_S", 0.005)
+    monkeypatch.setattr(membership_module, "ADDRESS_INTERVAL_S", 0.005)
     real = asyncio.sleep
 
     async def short(seconds: float) -> None:
