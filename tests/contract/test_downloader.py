@@ -24,6 +24,7 @@ from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import Transfer
+from tests.support.control_file import BLOCK
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.processes import until
 from tests.support.servers.origin import Origin, serving
@@ -413,13 +414,43 @@ def storages(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         storage.close()
 
 
+def inverted(data: bytes) -> bytes:
+    return data.translate(bytes(reversed(range(256))))
+
+
+async def resume_and_count_kept_bytes(downloader: Downloader, job: Job, origin: Origin, path: str) -> int:
+    """Complete a partial download of `path`, check its content, and return how many bytes were not fetched again.
+
+    This inverts the partial file first, so that the result shows which blocks were kept. The origin's own count would
+    include the socket buffers of connections that aria2 closes early, which can hold megabytes.
+    """
+    assert job.out
+    file = job.folder / job.out
+    file.write_bytes(inverted(file.read_bytes()))
+    origin.throttle(path, None)
+    await add(downloader, job)
+    await in_status(downloader, job.gid, "complete")
+
+    assert os.listdir(job.folder) == [job.out]
+    content, body = file.read_bytes(), origin.body(path)
+    assert len(content) == len(body)
+    kept = 0
+    for start in range(0, len(body), BLOCK):
+        block, expected = content[start : start + BLOCK], body[start : start + BLOCK]
+        if block == inverted(expected):
+            kept += len(block)
+        else:
+            assert block == expected, f"wrong bytes at {start}"
+    return kept
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("aria2", BINARIES)
 @pytest.mark.parametrize("killed", [False, True])
 async def test_partial_download_resumes_on_another_downloader(
     aria2: str, tmp_path: Path, storages: list[LocalDownloadStorage], killed: bool
 ) -> None:
-    """The origin sends little more than the missing bytes. After a kill, it also resends a second or two of unsaved data."""
+    """Only the missing bytes are fetched. After a kill, they include a second or two of unsaved data."""
     size = 24 << 20
     here, there = storages
     async with _real(aria2, tmp_path) as real, serving() as origin:
@@ -439,14 +470,9 @@ async def test_partial_download_resumes_on_another_downloader(
         assert killed or half.completed <= partial.length
         await there.finish_receiving(A, partial)
         folder = await there.open(A, discard_existing=False)
-        origin.throttle(path, None)
-        origin.served.clear()
-        await add(real.downloader, Job(gid=A, urls=(url,), folder=folder, out="mine.bin"))
-        await in_status(real.downloader, A, "complete")
-        kept = 0 if killed else half.completed
-        assert origin.served[path] <= size - kept + (2 << 20)
-        assert hashlib.sha256((folder / "mine.bin").read_bytes()).hexdigest() == origin.sha256(path)
-        assert os.listdir(folder) == ["mine.bin"]
+        job = Job(gid=A, urls=(url,), folder=folder, out="mine.bin")
+        kept = await resume_and_count_kept_bytes(real.downloader, job, origin, path)
+        assert killed or kept >= half.completed
 
 
 @pytest.mark.integration
@@ -560,14 +586,7 @@ async def test_removed_download_resumes_when_added_again(aria2: str, tmp_path: P
         half = await seen(real.downloader, A, lambda download: download.completed > size // 3, "a third there")
         await remove(real.downloader, A)
         assert (folder / "mine.bin.aria2").exists()
-        # At full speed, the server would count the megabytes in the buffers of connections that aria2 closes early.
-        origin.throttle(path, 3 << 20)
-        origin.served.clear()
-        await add(real.downloader, job)
-        await in_status(real.downloader, A, "complete")
-        assert origin.served[path] <= size - half.completed + (2 << 20)
-        assert hashlib.sha256((folder / "mine.bin").read_bytes()).hexdigest() == origin.sha256(path)
-        assert os.listdir(folder) == ["mine.bin"]
+        assert await resume_and_count_kept_bytes(real.downloader, job, origin, path) >= half.completed
 
 
 @pytest.mark.integration
