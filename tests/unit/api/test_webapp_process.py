@@ -79,6 +79,15 @@ async def test_request_during_the_idle_exit_waits_for_the_next_process(tmp_path:
         assert await request(web_app) != first
 
 
+async def test_node_that_stops_during_the_idle_exit_leaves_no_process(tmp_path: Path) -> None:
+    exiting = tmp_path / "exiting"
+    with capture_logs() as logs:
+        async with running(sys.executable, "-c", SLOW_EXIT, str(exiting)) as web_app:
+            await request(web_app)
+            await until(exiting.exists, "it is asked to exit")
+    assert not psutil.pid_exists(logs[0]["pid"])
+
+
 async def test_web_app_whose_socket_was_deleted_is_restarted() -> None:
     web_app = WebAppProcess([sys.executable, "-c", LIVE], SOON)
     async with asyncio.timeout(10), background_tasks(web_app.run()), web_app.in_use() as first:  # an open tab

@@ -12,6 +12,7 @@ import msgspec
 import structlog
 
 from ariacluster_node.system.child_environment import child_environment
+from ariacluster_node.system.concurrency import finish
 
 log = structlog.get_logger()
 
@@ -141,9 +142,7 @@ class WebAppProcess:
                 self._is_wanted.clear()
                 return 0
             finally:
-                output.cancel()
-                await asyncio.wait([output])
-                await self._terminate(process)
+                await finish(self._terminate(process, output))  # The node may stop while an idle web app exits.
 
     def _is_idle(self) -> bool:
         is_unused = not self._requests and self._loop.time() - self._used_at >= self._timings.idle_timeout_s
@@ -158,8 +157,10 @@ class WebAppProcess:
                 last_lines.append(line)
                 log.debug("web app", output=line)
 
-    async def _terminate(self, process: asyncio.subprocess.Process) -> None:
-        """Terminate the process, and kill it if that takes too long."""
+    async def _terminate(self, process: asyncio.subprocess.Process, output: asyncio.Task[None]) -> None:
+        """Stop following the output, terminate the process, and kill it if that takes too long."""
+        output.cancel()
+        await asyncio.wait([output])
         with contextlib.suppress(ProcessLookupError):
             if process.returncode is None:
                 process.terminate()
