@@ -35,7 +35,9 @@ def select(findings: list[dict[str, Any]], check: str) -> str:
     return "\n".join(f"{f['state']}: {f['message']}" for f in findings if f["check"] == check)
 
 
+@pytest.mark.serial
 async def test_doctor_on_the_machine_of_a_running_node(tmp_path: Path) -> None:
+    """The doctor has 4 s to find the owner of a port among all processes, and other tests would add hundreds."""
     async with nodes.cluster(tmp_path, 2, mdns=True) as cluster:
         one, two = cluster.nodes
         own = ["--cluster", one.cluster, "--dir", str(one.downloads), "--port", str(one.port)]
