@@ -139,8 +139,12 @@ async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
 @pytest.mark.slow
 async def test_statistics_load_when_they_come_into_view(watched: Watched, cluster: BusySite) -> None:
     await cluster.record_a_year()
+    # In a higher window, the statistics are in view for a moment, until the cards above them have their data.
+    await watched.page.set_viewport_size({"width": 1280, "height": 400})
     page = await watched.open("/statistics?by=tags&span=365")
     await expect(page.locator(".ac-download-row").first).to_be_visible()
+    pushes = await page.evaluate("ariacluster.state.sequence")
+    await page.wait_for_function(f"ariacluster.state.sequence > {pushes + 2}")  # An answer would have come by now.
     await expect(page.locator(".ac-totals")).to_have_count(0)
     await page.locator(".ac-statistics").scroll_into_view_if_needed()
     await expect(page.locator(".ac-totals bdi")).to_have_text(["kind=linux", "kind=media"])
