@@ -139,7 +139,7 @@ async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
 @pytest.mark.slow
 async def test_statistics_load_when_they_come_into_view(watched: Watched, cluster: BusySite) -> None:
     await cluster.record_a_year()
-    # In a higher window, the statistics are in view for a moment, until the cards above them have their data.
+    # In a taller window, the statistics are in view for a moment, until the cards above them have their data.
     await watched.page.set_viewport_size({"width": 1280, "height": 400})
     page = await watched.open("/statistics?by=tags&span=365")
     await expect(page.locator(".ac-download-row").first).to_be_visible()

@@ -419,7 +419,7 @@ def inverted(data: bytes) -> bytes:
 
 
 async def resume_and_count_kept_bytes(downloader: Downloader, job: Job, origin: Origin, path: str) -> int:
-    """Complete a partial download of `path`, check its content, and return how many bytes were not fetched again.
+    """Complete a partial download of `path`, check its content, and return how many of its bytes were kept.
 
     This inverts the partial file first, so that the result shows which blocks were kept. The origin's own count would
     include the socket buffers of connections that aria2 closes early, which can hold megabytes.
@@ -450,7 +450,7 @@ async def resume_and_count_kept_bytes(downloader: Downloader, job: Job, origin: 
 async def test_partial_download_resumes_on_another_downloader(
     aria2: str, tmp_path: Path, storages: list[LocalDownloadStorage], killed: bool
 ) -> None:
-    """Only the missing bytes are fetched. After a kill, they include a second or two of unsaved data."""
+    """The second downloader keeps all bytes of the first. A kill can lose those that aria2 has not saved yet."""
     size = 24 << 20
     here, there = storages
     async with _real(aria2, tmp_path) as real, serving() as origin:

@@ -39,7 +39,7 @@ class Folder(NamedTuple):
 
     @property
     def stays_drained(self) -> bool:
-        """Whether all its nodes were started drained, so that no copy arrives here by waiting."""
+        """Whether all nodes of this folder were started drained. It gets no copies, so no task should wait for one."""
         return all(member.is_drained_at_start for member in self.members)
 
     def node_for(self, task: Task) -> Member:

@@ -26,7 +26,7 @@ class Result(NamedTuple):
     unchanged: int = 0
     reason: str = ""
     needs_more: bool = False
-    """Whether the `unchanged` tasks need more than a retry. Their `reason` is then not shown: it names a terminal command."""
+    """True if a retry is not enough for the `unchanged` tasks. The web app then hides `reason`, which names a CLI command."""
 
 
 class Confirmation(NamedTuple):

@@ -142,7 +142,8 @@ class WebAppProcess:
                 self._is_wanted.clear()
                 return 0
             finally:
-                await finish(self._terminate(process, output))  # The node may stop while an idle web app exits.
+                # If the node stops while an idle web app is exiting, it must still wait for that process or kill it.
+                await finish(self._terminate(process, output))
 
     def _is_idle(self) -> bool:
         is_unused = not self._requests and self._loop.time() - self._used_at >= self._timings.idle_timeout_s
