@@ -7,6 +7,9 @@ from typing import Literal
 
 import msgspec
 
+UNKNOWN_FREE = 2**52
+"""The free bytes of a disk that doesn't tell them. Every download fits, and only a failed write shows that it is full."""
+
 _ADDRESS = re.compile(r"(?:([0-9.]{7,15})|\[([0-9A-Fa-f:.]{2,45}(?:%[A-Za-z0-9_.-]{1,15})?)\]):([0-9]{1,5})")
 
 

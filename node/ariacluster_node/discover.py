@@ -11,8 +11,8 @@ import sys
 import msgspec
 
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system import logs
-from ariacluster_node.system.node_info import NodeInfo
 
 ADDRESSES = ("::", "127.0.0.1")
 """Nodes listen on all interfaces, or on this machine only."""

@@ -38,6 +38,9 @@ from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.small_files import HttpSmallFiles
 from ariacluster_node.gateway.uplinks import UplinkBalancer
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
@@ -57,9 +60,6 @@ from ariacluster_node.system.machine import (
     host_name,
     local_address,
 )
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.system.systemd import SystemdNotifier
 from ariacluster_node.wiring import Adapters, Wiring
 

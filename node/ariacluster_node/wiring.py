@@ -77,6 +77,9 @@ from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.mirror import Mirror
 from ariacluster_node.models.mirror_downloads import MirrorDownloads
 from ariacluster_node.models.provenance import why_unlinked
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.sources.interface import Lister
@@ -90,9 +93,6 @@ from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.attached_networks import AttachedNetwork
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions

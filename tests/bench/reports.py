@@ -17,9 +17,9 @@ import msgspec
 
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import Register
-from ariacluster_node.system.peer_tls import Identity, PeerTls
-from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
 from tests.support.peer_http import Server, served
 

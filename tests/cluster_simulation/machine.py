@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import Receipt, StagingFolder
-from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

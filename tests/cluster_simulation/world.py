@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL, Task, TaskSpec, TaskState
+from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -27,7 +28,6 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.queue import overtakes, requirements_of
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView
 from ariacluster_node.worker.reconcile import DeleteStaging
 
 from .fault_rates import STORMY, FaultRates

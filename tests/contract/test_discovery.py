@@ -11,7 +11,7 @@ import pytest
 
 from ariacluster_node.cluster.discovered_nodes import Discovery
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast, wait_until
 
 Make = Callable[[], Discovery]

@@ -17,8 +17,8 @@ from ariacluster_node.api import peers as peers_module
 from ariacluster_node.cluster import peer_client as peer_client_module
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.heartbeats import LeaderStream
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 from tests.support.peer_http import client_context, peer_client, served, session_as

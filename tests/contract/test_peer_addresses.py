@@ -5,8 +5,8 @@ from aiohttp import web
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import parse_address
-from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.peer_http import peer_client, served, trusting
 
 OWN = NodeInfo(node_id="a", node_name="a", cluster_name="c", address="198.51.100.1", port=8000)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol import routes
 from ariacluster_node.api import client_limits, peers
-from ariacluster_node.system.peer_tls import PeerTls
+from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
 from tests.support.joining import join_request, member_named
 from tests.support.peer_http import Server, client_context, peer_client, served, session_as, trusting

@@ -18,6 +18,8 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_probe import Probe
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
@@ -26,8 +28,6 @@ from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest, StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader

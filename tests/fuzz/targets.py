@@ -9,11 +9,11 @@ from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol import input_file
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
+from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Pause, Proposal
-from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.status_report import Progress, StatusReport
 
 Reader = Callable[[bytes], object]
 

@@ -19,13 +19,13 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.node import Node
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.core_interfaces import Status
 from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file

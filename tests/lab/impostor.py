@@ -18,7 +18,7 @@ from zeroconf import DNSAddress, DNSOutgoing
 from ariacluster.protocol.routes import DEFAULT_PORT
 from ariacluster_node.cluster.mdns.discovery import CLASS_IN, A
 from ariacluster_node.cluster.mdns.records import host, to_service_info
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 AUTHORITATIVE_RESPONSE, CACHE_FLUSH = 0x8400, 0x8000
 RELAY_PORT, SILENT_PORT = 9000, 9100

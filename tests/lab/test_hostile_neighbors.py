@@ -18,8 +18,8 @@ from aiohttp import web
 from ariacluster.protocol import routes
 from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
 from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import COMMAND_VERSION
-from ariacluster_node.system.node_info import NodeInfo
 from tests.support.peer_http import trusting
 
 from . import available, impostor

@@ -13,7 +13,7 @@ import pytest
 
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.data_folder import DataFolder
-from ariacluster_node.system.peer_tls import Identity, PeerTls, create_identity
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 
 from . import available
 from .downloads import ALONE, all_completed, on, tasks

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, TaskSpec, TaskState
 from ariacluster_node.gateway.errors import status_error
+from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
@@ -20,7 +21,6 @@ from ariacluster_node.state.retry import (
     cause,
 )
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, StatusReport
 
 HOUR_MS = 3_600_000
 MOST_IN_AN_HOUR = 100

@@ -11,6 +11,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
 from ariacluster.messages import to_text
+from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide
 from ariacluster_node.scheduler.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS, explain
 from ariacluster_node.state.cluster_state import ClusterState
@@ -32,7 +33,6 @@ from ariacluster_node.state.queue import overtakes
 from ariacluster_node.state.retry import counts_tries
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 from tests.support.models.invariants import Witness
 
 from .strategies import NODE_TIMEOUT, POLICIES, Author, Step, histories, members, specs

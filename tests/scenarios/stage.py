@@ -16,6 +16,7 @@ from ariacluster.domain.task import Priority, spec_hash
 from ariacluster.messages import to_text
 from ariacluster.units import format_wait
 from ariacluster_node.events.history_query import event_message
+from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import candidates, decide
 from ariacluster_node.scheduler.placement import explain
 from ariacluster_node.state.cluster_state import ClusterState
@@ -45,7 +46,6 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.worker.reconcile import DeleteStaging, ReportFailed
 from tests.support.models.invariants import Witness
 from tests.support.models.node import NodeModel, result_of

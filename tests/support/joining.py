@@ -7,8 +7,8 @@ import pytest
 from ariacluster.domain.member import Member
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.join_requests import JoinRequests
+from ariacluster_node.peers.node_info import JoinRequest, Membership
 from ariacluster_node.state.commands import COMMAND_VERSION
-from ariacluster_node.system.node_info import JoinRequest, Membership
 from tests.support.fakes.site import SiteNode, identity_of
 
 

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from ariacluster_node.api.client_limits import ConnectionLimiter, Listener, running_server
 from ariacluster_node.cluster.peer_client import HttpPeerClient
-from ariacluster_node.system.peer_tls import PeerTls
+from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import identity_of
 
 

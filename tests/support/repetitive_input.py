@@ -26,7 +26,7 @@ PARSERS = (
         for name in ("domain", "protocol", "units", "messages", "time_zones", "credential_detection")
     ),
     *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "cluster.peer_messages")),
-    "ariacluster_node.system.peer_address_check",
+    "ariacluster_node.peers.address_check",
     "ariacluster_node.aria2.document_file",
     *(f"ariacluster_node.gateway.{name}" for name in ("error_pages", "proxies", "response_headers", "versions")),
 )

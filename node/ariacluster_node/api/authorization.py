@@ -11,8 +11,8 @@ from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import scope_of
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.lock.authentication import MEMBER, OWNER, Principal
+from ariacluster_node.peers.access import Lock, accepts
 from ariacluster_node.state import replica
-from ariacluster_node.system.access import Lock, accepts
 
 Conditions = dict[Hashable, Callable[[Lock | None], bool]]
 """The tests that a new lock must pass for a request to continue. The keys keep a WebSocket from adding one per call."""

@@ -32,7 +32,7 @@ from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 from ariacluster_node.api.server.https import HttpsProtocol, ServerCertificate
 from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
-from ariacluster_node.system.peer_tls import PeerTls
+from ariacluster_node.peers.mutual_tls import PeerTls
 
 MAX_CONNECTIONS = 1_500
 """Limit of open connections. Files and the node's other sockets need file descriptors, too."""

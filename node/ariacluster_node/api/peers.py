@@ -22,9 +22,9 @@ from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
-from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.heartbeats import LeaderStream
 from ariacluster_node.worker.relays import RelayServer, Write

@@ -21,8 +21,8 @@ from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
+from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions

@@ -4,11 +4,11 @@ from sortedcontainers import SortedList
 
 from ariacluster.domain.task import ASSIGNED, FINAL, Seeding, Task, TaskState
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.query import SortIndex
 
 MAX_STOPPED = 1_000

@@ -29,8 +29,8 @@ from ariacluster_node.aria2_rpc.errors import error_fields
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.retry import details_of
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.contents import FETCH_TIMEOUT_S, MAX_CACHED_BYTES, Contents, TaskContents, has_more_files
 
 Struct = dict[str, Any]

@@ -15,12 +15,12 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.peers.access import Access, Lock
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION
-from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
-from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
-from ariacluster_node.system.passwords import create_lock
 
 log = structlog.get_logger()
 

@@ -13,8 +13,8 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL
 from ariacluster.messages import message
 from ariacluster.protocol.routes import DEFAULT_PORT
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.system.node_info import NodeInfo
 
 MAX_TRIAL_DOWNLOADS = 10
 """A node with more downloads has been put to use, and not only tried out."""

@@ -16,10 +16,10 @@ import msgspec
 
 from ariacluster.client.local_nodes import TOKEN_FILE
 from ariacluster.domain.errors import ConfigError, StartFailed
+from ariacluster_node.peers.mutual_tls import Identity, create_identity
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.disk_reserve import is_disk_full, with_reserve
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_tls import Identity, create_identity
 
 _PRIVATE_FILE = 0o600
 _PRIVATE_FOLDER = 0o700

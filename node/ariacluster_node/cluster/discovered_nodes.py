@@ -13,8 +13,8 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.node_info import NodeInfo
 
 log = structlog.get_logger()
 

@@ -14,12 +14,12 @@ from ariacluster_node.cluster.cluster_choice import cluster_to_join
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.peers.mutual_tls import is_signed_by
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
 from ariacluster_node.state.cluster_commands import check_admission
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Invite
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
-from ariacluster_node.system.peer_tls import is_signed_by
 
 ADMISSION_TIMEOUT_S = 1.5
 """Time for the majority to confirm an admission: longer than an election, shorter than the other node waits."""

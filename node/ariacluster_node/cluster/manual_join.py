@@ -25,8 +25,8 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import MERGE_TIMEOUT_S, ClusterMerge
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.node_info import NodeInfo
 
 SEARCH_S = 2 * LISTEN_S
 """Seconds to wait for mDNS answers. The node may have started a moment ago."""

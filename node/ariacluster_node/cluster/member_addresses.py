@@ -9,8 +9,8 @@ from collections.abc import Iterable
 
 from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.node_info import Membership, NodeInfo
 
 MAX_CONCURRENT = 128
 """Addresses that are tried at a time. A silent one takes a second, so those of a whole home network take two."""

@@ -15,15 +15,15 @@ from ariacluster_node.cluster.cluster_choice import joins_by_itself
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.member_addresses import MemberAddresses
+from ariacluster_node.peers.access import Access, Lock
+from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import Membership, NodeInfo
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Drain, Register, SetLock, Undrain
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.concurrency import WakeEvent, until_next
-from ariacluster_node.system.node_info import Membership, NodeInfo
-from ariacluster_node.system.passwords import create_lock
-from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 

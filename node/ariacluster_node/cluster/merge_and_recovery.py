@@ -40,17 +40,17 @@ from ariacluster_node.cluster.cluster_choice import Join
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.peers.access import Access
+from ariacluster_node.peers.node_info import Membership, NodeInfo
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge_rules import export_commands, restrict_import, without_history
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.access import Access
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
-from ariacluster_node.system.node_info import Membership, NodeInfo
-from ariacluster_node.system.passwords import create_lock
 
 log = structlog.get_logger()
 

@@ -18,12 +18,12 @@ from ariacluster.timing import loop_time
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.cluster.speed_history import SpeedHistory
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unregister
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
-from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 
 log = structlog.get_logger()
 

@@ -46,10 +46,10 @@ from ariacluster_node.cluster.peer_messages import (
     decode_overview,
     encode,
 )
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, Rows, RowsRequest
-from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 
 T = TypeVar("T")
 

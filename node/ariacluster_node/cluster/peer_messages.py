@@ -8,9 +8,9 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.storage.interface import Listing
-from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
 

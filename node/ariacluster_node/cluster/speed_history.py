@@ -7,8 +7,8 @@ and a second without traffic has none.
 from ariacluster.protocol.resources import SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.peer_messages import SpeedSamples
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.status_report import StatusReport
 
 SPAN_S = 300
 

@@ -40,14 +40,14 @@ from ariacluster_node.cluster.voter_selection import (
     is_needed_for_majority,
     keeps_vote_over_restart,
 )
+from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
 from ariacluster_node.state.api_resources import node_resource
 from ariacluster_node.state.file_locations import folders_of, occupied_folders, size_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""

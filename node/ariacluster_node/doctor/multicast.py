@@ -18,7 +18,7 @@ from ariacluster_node.cluster.mdns.address_choice import Interface
 from ariacluster_node.cluster.mdns.discovery import query_all_nodes
 from ariacluster_node.cluster.mdns.records import SERVICE, from_txt
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 PORT = 5353
 GROUP = {4: "224.0.0.251", 6: "ff02::fb"}

@@ -23,7 +23,7 @@ from ariacluster.protocol import routes
 from ariacluster.protocol.access import AccessResource
 from ariacluster.protocol.resources import NamedId
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
-from ariacluster_node.system.node_info import Membership, NodeInfo
+from ariacluster_node.peers.node_info import Membership, NodeInfo
 
 T = TypeVar("T")
 

@@ -13,6 +13,7 @@ import psutil
 
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.member import UNKNOWN_FREE
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.messages import to_text
 from ariacluster.node_settings import Settings
@@ -20,11 +21,10 @@ from ariacluster.units import format_size
 from ariacluster_node.aria2.binary import locate
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.storage.download_folder import SAVED_FILE, Marker
 from ariacluster_node.system import listening_sockets
 from ariacluster_node.system.disk_space import disk_space
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.status_report import UNKNOWN_FREE
 
 ARIA2 = "aria2c"
 

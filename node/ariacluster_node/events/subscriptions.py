@@ -20,11 +20,11 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.events.history_query import HistoryService, history_entry
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.concurrency import WakeEvent
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.actions import TaskActions
 
 log = structlog.get_logger()

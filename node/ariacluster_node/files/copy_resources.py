@@ -12,6 +12,7 @@ from ariacluster.protocol.resources import LocationResource, NamedId, TransferRe
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.copy_scheduler import free_space
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.placement import Candidate, drain_reason
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
@@ -26,7 +27,6 @@ from ariacluster_node.state.file_locations import (
     size_of,
     stored_bytes,
 )
-from ariacluster_node.system.status_report import Progress
 
 
 class CopyResources:

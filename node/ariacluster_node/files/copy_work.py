@@ -26,6 +26,7 @@ from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport, TransferContext, delete_dropped_files, head_of
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
 from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.file_locations import (
@@ -46,7 +47,6 @@ from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, R
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
-from ariacluster_node.system.status_report import Progress
 
 log = structlog.get_logger()
 

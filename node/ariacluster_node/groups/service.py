@@ -14,6 +14,7 @@ from ariacluster.domain import folder_links, path_patterns, task_validation
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnoughSpace
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, parse_address, quantization_of
 from ariacluster.domain.listing import StoredListing
+from ariacluster.domain.member import UNKNOWN_FREE
 from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, name_of, spec_hash
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, text_fields
@@ -44,7 +45,6 @@ from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
-from ariacluster_node.system.status_report import UNKNOWN_FREE
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks

@@ -21,6 +21,8 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
 )
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core_interfaces import Outcome, Status
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, ConsensusStatus, Follower, StateMachine
@@ -28,8 +30,6 @@ from ariacluster_node.raft.pysyncobj_patch import check_version, now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.thread import LoopBridge, RaftConfig, RaftThread
 from ariacluster_node.raft.timing import Timing
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 

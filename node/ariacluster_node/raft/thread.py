@@ -18,6 +18,8 @@ import structlog
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.core import Core
 from ariacluster_node.raft.core_interfaces import Outcome, Status
 from ariacluster_node.raft.pysyncobj_patch import now
@@ -29,8 +31,6 @@ from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.transport.sockets import Sockets
 from ariacluster_node.system import disk_reserve
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 

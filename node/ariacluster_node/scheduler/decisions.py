@@ -19,6 +19,7 @@ from ariacluster.domain.seeding import MAX_INTERRUPTION_S
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView, StatusReport
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
     PREFETCH_S,
@@ -38,7 +39,6 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue_key, requirements_of
 from ariacluster_node.state.retry import counts_tries
-from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView, StatusReport
 
 MAX_COMMANDS = 64
 """Commands per decision. Each has about 200 bytes, so a proposal stays well below 32 KB."""

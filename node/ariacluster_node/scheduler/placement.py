@@ -7,17 +7,17 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size, format_wait
+from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
 from ariacluster_node.state.origin_servers import Access, Hold, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
-from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView
 
 PREFETCH_TASKS = 2
 """Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
+from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Access, origins_of
 from ariacluster_node.state.traffic_usage import DEFAULT_UPLINK, uplink_of
-from ariacluster_node.system.status_report import NodeView
 
 
 def uses_relays(state: ClusterState) -> bool:

@@ -6,9 +6,9 @@ from typing import NamedTuple
 from ariacluster.domain.speed_limit import current_limit
 from ariacluster.time_zones import week_minute
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.status_report import StatusReport
 
 SHARE_VALID_S = 5.0
 """Seconds for which a share applies. Then the node takes an equal one, with which all nodes together keep the limit."""

@@ -25,6 +25,7 @@ from ariacluster.domain.task import (
     spec_size,
 )
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
+from ariacluster_node.peers.access import accepts
 from ariacluster_node.standalone.local_changes import STOPPED, LocalChange, login_digest_of
 from ariacluster_node.state import keepers
 from ariacluster_node.state.cluster_state import ClusterState
@@ -59,7 +60,6 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.access import accepts
 
 PAUSED, CANCELED = TaskState.PAUSED, TaskState.CANCELED
 

@@ -13,6 +13,7 @@ from ariacluster.domain.task import (
     Task,
     TaskState,
 )
+from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.ownership import Reach
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -58,7 +59,6 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.history import History
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.system.access import ANONYMOUS
 
 STOPPED = (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED)
 

@@ -14,6 +14,7 @@ from ariacluster.domain.task import GroupSpec, Task
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.standalone.hand_over import diverged_groups, hand_over_commands
 from ariacluster_node.standalone.journal import Journal
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
@@ -27,7 +28,6 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, until_next
-from ariacluster_node.system.node_info import Membership
 
 log = structlog.get_logger()
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from ariacluster import credential_detection
 from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
 from ariacluster.messages import message, text_fields, to_text
@@ -18,6 +18,7 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
+from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (
     LOCAL_SERVER,
     WHOLE_PAGE,
@@ -28,7 +29,6 @@ from ariacluster_node.state.retry import (
     max_attempts,
     needs_login,
 )
-from ariacluster_node.system.status_report import UNKNOWN_FREE, NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
 

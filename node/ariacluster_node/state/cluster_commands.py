@@ -21,6 +21,7 @@ from ariacluster.domain.settings import (
 )
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
+from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.state import delivery_rules, merge_rules, retry
 from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky, message_about
 from ariacluster_node.state.commands import (
@@ -56,7 +57,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.traffic_usage import add_usage, merge_usage
-from ariacluster_node.system.access import Invitation, Lock
 
 MAX_SKEW_MS = 10_000
 """Clocks that differ by less than this are right: reports take a moment, and no deadline needs to be more exact."""

@@ -29,13 +29,13 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.peers.access import Invitation, Lock
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Outcome, Refusal
 from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.history import History, Note
 from ariacluster_node.state.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
-from ariacluster_node.system.access import Invitation, Lock
-from ariacluster_node.system.node_info import Membership
 
 MAX_REMOVED_IDS = 262_144
 """Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have

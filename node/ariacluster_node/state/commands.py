@@ -26,9 +26,9 @@ from ariacluster.domain.task import (
     TaskSpec,
 )
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.peers.access import Lock
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.history import Entry
-from ariacluster_node.system.access import Lock
-from ariacluster_node.system.node_info import Membership
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):

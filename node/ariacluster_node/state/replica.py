@@ -23,6 +23,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
+from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -42,7 +43,6 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.failure_commands import with_verdict
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.system.access import ANONYMOUS
 from ariacluster_node.system.clock import Clock
 
 MAX_CLIENT_CHARS = 64

@@ -16,12 +16,12 @@ from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.peers.access import Invitation, Lock
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import ClusterState, check_indexable
 from ariacluster_node.state.commands import Outcome
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.origin_servers import Hold, Outage
-from ariacluster_node.system.access import Invitation, Lock
-from ariacluster_node.system.node_info import Membership
 
 SCHEMA = 8
 """New fields get defaults instead of a new schema, so that older snapshots stay readable; see `tests/fixtures`."""

@@ -13,12 +13,12 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.task import LATEST_MS
+from ariacluster_node.peers.access import accepts
 from ariacluster_node.state import cluster_commands, failure_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
 from ariacluster_node.state.commands import AttemptCommand, Command, ImportTask, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
-from ariacluster_node.system.access import accepts
 
 MAX_REMEMBERED_PROPOSALS = 65_536
 """Minimum number of proposal ids that are remembered: more than can be in flight while a caller retries."""

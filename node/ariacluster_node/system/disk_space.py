@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from ariacluster_node.system.status_report import UNKNOWN_FREE
+from ariacluster.domain.member import UNKNOWN_FREE
 
 
 class DiskSpace(NamedTuple):

@@ -31,6 +31,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_resources import CopyResources
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.attention import Judge
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
@@ -45,7 +46,6 @@ from ariacluster_node.state.file_locations import (
     size_of,
 )
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.attention_index import AttentionIndex
 
 ALMOST_DONE = 99.99

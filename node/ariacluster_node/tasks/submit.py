@@ -53,12 +53,12 @@ from ariacluster.protocol.resources import BatchItem, BatchResult
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.file_commands import MAX_SOURCES
 from ariacluster_node.state.replica import CREDENTIAL, IS_TRUSTED, MAX_IN_FLIGHT, Replica
-from ariacluster_node.system.access import ANONYMOUS
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget

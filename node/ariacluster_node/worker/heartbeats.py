@@ -21,13 +21,13 @@ from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
 from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.scheduler.relay_choice import uses_relays
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
-from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker.relays import RelayServer
 from ariacluster_node.worker.usage_meter import RECORD_INTERVAL_S, UsageMeter
 from ariacluster_node.worker.worker import Worker

@@ -18,6 +18,7 @@ from ariacluster.messages import message, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
@@ -26,7 +27,6 @@ from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.checkpoints import Checkpoints
 from ariacluster_node.worker.completion import CompletionRate

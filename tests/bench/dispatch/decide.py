@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Priority, TaskSpec
+from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Register, Submit
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, StatusReport
 
 from .lines import Line, quantile
 

@@ -18,12 +18,12 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.raft import thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Data, Disk, File
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.system.peer_tls import Identity, PeerTls
 from tests.bench.raft.load import Load, measured, task
 from tests.bench.raft.pipe import Answer, NodeEnd, Question
 

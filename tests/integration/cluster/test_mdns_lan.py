@@ -18,7 +18,7 @@ import asyncio, json, socket, struct, structlog, sys
 import aiohttp
 from aiohttp import web
 from zeroconf import DNSIncoming
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system import listening_sockets
 from ariacluster_node.cluster.mdns import discovery as module
 

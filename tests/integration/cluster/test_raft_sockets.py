@@ -14,12 +14,12 @@ import psutil
 import pytest
 from structlog.testing import capture_logs
 
+from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.raft.transport import connection_pool
 from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 from ariacluster_node.raft.transport.sockets import Sockets
-from ariacluster_node.system.peer_address_check import PeerAddresses
 from tests.support.raft.certificates import certificates_of, tls_of
 
 

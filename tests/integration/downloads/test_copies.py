@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster_node.system.status_report import OFFLINE_AFTER_S
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S
 from tests.integration.downloads.test_files import fetch
 from tests.support import nodes
 from tests.support.cli import ariacluster

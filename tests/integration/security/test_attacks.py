@@ -27,11 +27,11 @@ from ariacluster.domain.task import Document, TaskSpec
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.peers.mutual_tls import PeerTls
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership, NodeInfo
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
-from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership, NodeInfo
-from ariacluster_node.system.peer_tls import PeerTls
 from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import locked, nodes, ports, processes
 from tests.support.commands import output_of

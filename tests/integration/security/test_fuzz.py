@@ -18,9 +18,9 @@ from structlog.testing import capture_logs
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
 from ariacluster_node.cluster.peer_messages import ReportFrame, encode
+from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.raft.transport import messages
-from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.integration.security.test_attacks import MALLORY, admitted, join_request_for, serves
 from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import nodes

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from ariacluster.domain.errors import StartFailed
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls, create_identity
 from ariacluster_node.raft import pysyncobj_patch
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Disk
@@ -36,7 +37,6 @@ from ariacluster_node.raft.store.wal import Wal
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.raft.transport.connection import Hello
 from ariacluster_node.raft.transport.connection_pool import MAX_UNAUTHENTICATED
-from ariacluster_node.system.peer_tls import Identity, PeerTls, create_identity
 from tests.support import processes
 from tests.support.fakes.site import identity_of
 from tests.support.ports import free_ports

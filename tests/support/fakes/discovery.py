@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 
 class FakeMulticast:

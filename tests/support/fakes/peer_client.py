@@ -17,8 +17,8 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
+from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest
-from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.worker.heartbeats import LeaderStream
 

@@ -19,15 +19,15 @@ from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls, create_identity
+from ariacluster_node.peers.node_info import Membership
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.disk_space import DiskSpace
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls, create_identity
-from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus

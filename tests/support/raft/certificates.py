@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from ariacluster_node.system.peer_tls import PeerTls
+from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import identity_of
 
 

@@ -28,10 +28,10 @@ import pysyncobj.pickle
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster_node.peers.mutual_tls import Identity, PeerTls
 from ariacluster_node.raft import thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.core import Core
-from ariacluster_node.system.peer_tls import Identity, PeerTls
 
 ROWS = 256
 """Rows in one chunk of a snapshot."""

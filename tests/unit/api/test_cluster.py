@@ -13,8 +13,8 @@ from aiohttp import web
 
 from ariacluster.protocol.routes import OWNER_TOKEN
 from ariacluster_node.cluster import merge_and_recovery as merge_module
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import Submit
-from ariacluster_node.system.node_info import NodeInfo
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 

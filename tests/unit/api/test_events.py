@@ -13,9 +13,9 @@ from aiohttp import web
 
 from ariacluster.domain.member import Member
 from ariacluster_node.events import subscriptions
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
 from tests.support.servers import serving
 

@@ -13,9 +13,9 @@ from ariacluster.domain.task import FailureKind, Result
 from ariacluster_node.api import metrics
 from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.metrics import Counters
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.documentation.generate import DOCS
 from tests.support.fakes.site import SPEC, FakeSite, until
 

@@ -11,10 +11,10 @@ from ariacluster.domain.errors import UnknownOutcome
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.protocol.routes import STALE
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns
 from tests.support.servers import serving

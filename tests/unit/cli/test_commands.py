@@ -24,6 +24,7 @@ from ariacluster.protocol.resources import (
     OtherClusterResource,
     TaskResource,
 )
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import (
     Assign,
     Fail,
@@ -35,7 +36,6 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.cli import Ran, Run
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site

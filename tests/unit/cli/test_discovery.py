@@ -12,7 +12,7 @@ from ariacluster.cli.main import main
 from ariacluster.client.address import is_node
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.served_site import ServedApi
 from tests.support.processes import until
 

@@ -12,8 +12,8 @@ from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.resources import OnlyCopiesResource
 from ariacluster_node.cluster.status import OnlyCopies
 from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Remove
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import FakeSite

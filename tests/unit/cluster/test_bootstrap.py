@@ -7,7 +7,7 @@ import pytest
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster import bootstrap as bootstrap_module
-from ariacluster_node.system.node_info import Membership
+from ariacluster_node.peers.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
 from tests.support.joining import admit_without_log
 

@@ -14,7 +14,7 @@ from ariacluster_node.cluster.cluster_choice import (
     other_clusters,
     recovered_cluster,
 )
-from ariacluster_node.system.node_info import Membership, NodeInfo
+from ariacluster_node.peers.node_info import Membership, NodeInfo
 
 
 def discovered(node: str, cluster: str = "", name: str = "default") -> NodeInfo:

@@ -13,8 +13,8 @@ import pytest
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
-from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_tls import create_identity
+from ariacluster_node.peers.mutual_tls import create_identity
+from ariacluster_node.peers.node_info import Membership
 
 MEMBERSHIP = Membership(cluster_id="c0ffee", cluster_name="Zuhause", key="ab" * 32, peers={"a" * 16: "10.0.0.1:8001"})
 RENAMED = msgspec.json.encode({"v": 5, "identity": msgspec.structs.replace(create_identity("a"), node_id="../../etc")})

@@ -6,7 +6,7 @@ import pytest
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster_node.cluster import discovered_nodes as discovery_module
 from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, DiscoveredNodes
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
 from tests.support.fakes.peer_client import FakePeerClient

@@ -10,6 +10,8 @@ from ariacluster.domain.errors import ConfigError, Conflict, Forbidden, NotReady
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster.join_requests import INVITATION_MS
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S
+from ariacluster_node.peers.node_info import JoinResponse
+from ariacluster_node.peers.passwords import create_lock, verify_password
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalTable
 from ariacluster_node.state.cluster_state import ClusterState
@@ -29,8 +31,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import JoinResponse
-from ariacluster_node.system.passwords import create_lock, verify_password
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 from tests.support.joining import admit, join_request, member_named
 

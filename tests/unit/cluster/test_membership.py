@@ -9,9 +9,9 @@ from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import DRAINED_AT_START, Member, NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Undrain, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
 from tests.support.joining import admit, admit_without_log
 

@@ -18,6 +18,7 @@ from ariacluster_node.cluster import join_requests as join_requests_module
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state import replica as replica_module
@@ -45,7 +46,6 @@ from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
 from tests.support.joining import admit

@@ -3,8 +3,8 @@ import pytest
 from ariacluster.domain.errors import Conflict
 from ariacluster_node.cluster.node_liveness import WATCH_S
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, Progress, StatusReport
 from ariacluster_node.state.commands import Register
-from ariacluster_node.system.status_report import OFFLINE_AFTER_S, Progress, StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode
 
 

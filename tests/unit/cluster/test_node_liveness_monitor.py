@@ -7,9 +7,9 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster import node_liveness
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Admit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode, until
 
 TIMEOUT, FORGET = 20.0, 100.0

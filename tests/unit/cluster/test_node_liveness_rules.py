@@ -9,8 +9,8 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster_node.cluster.node_liveness import find_lost_members
+from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.commands import MarkLost, Unregister
-from ariacluster_node.system.status_report import NodeView
 
 NOW = 1_700_000_000_000
 TIMEOUT, FORGET = 20.0, 100.0

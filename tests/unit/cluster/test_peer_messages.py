@@ -14,7 +14,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
-from ariacluster_node.system.status_report import Progress, StatusReport
+from ariacluster_node.peers.status_report import Progress, StatusReport
 
 REPORT = StatusReport(node="n", cpu=1.5, problem="früh 🦀", tasks={"t": Progress(attempt=2, completed=5, active=True)})
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ariacluster_node.cluster.speed_history import DELAY_S, SPAN_S, SpeedHistory
-from ariacluster_node.system.status_report import StatusReport
+from ariacluster_node.peers.status_report import StatusReport
 from tests.support.fakes.clock import FakeClock
 
 

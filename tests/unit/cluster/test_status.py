@@ -9,9 +9,9 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.cluster import node_removal
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, MarkLost, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
 
 A = "a" * 16

@@ -35,8 +35,8 @@ from ariacluster_node.doctor.other_nodes import (
     measure_clock_offset,
 )
 from ariacluster_node.doctor.this_machine import Aria2, DataFolderInfo, DownloadFolder, Folder, Lock, Port
+from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.system.node_info import Membership, NodeInfo
 
 GB = 1_000_000_000
 ME, NAS, ATTIC = "a" * 16, "b" * 16, "c" * 16

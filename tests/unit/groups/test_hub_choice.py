@@ -18,10 +18,10 @@ from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster.protocol import host_check
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Register, SetLock, Submit, Unregister, UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.system.passwords import create_lock
 from tests.support.fakes.served_site import ServedApi, served_site
 from tests.support.fakes.site import until
 

@@ -14,11 +14,11 @@ from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.resources import SyncScheduleResource
 from ariacluster.units import DAY, MINUTE
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Pause, SetLock, Start
 from ariacluster_node.storage.interface import FileRow, ManifestFile
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.passwords import create_lock
 from ariacluster_node.tasks.submit import patched_schedule
 from tests.support.fakes.lister import FakeLister, FakeListing
 from tests.support.fakes.site import ROOM, FakeSite, SiteNode, until

@@ -13,12 +13,12 @@ from ariacluster.domain.errors import Conflict, Duplicate, Forbidden, InvalidInp
 from ariacluster.domain.settings import SETTINGS, ClusterSettings
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
+from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.commands import ImportCluster, Unregister
 from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.passwords import create_lock
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until

@@ -8,11 +8,11 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Result, TaskSpec, TaskState
+from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, Move, Proposal, Register, SetFileInfo, Start, Submit
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 
 RATE = 2_500_000
 STEP_S = 0.05

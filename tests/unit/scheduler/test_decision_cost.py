@@ -8,13 +8,13 @@ import pytest
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.scheduler.placement import Candidate, Choice, choose
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Proposal, Register, SetFileInfo, Submit, UpdateSettings
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, StatusReport
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
 PLAIN = TaskSpec(urls=("http://one/f",))

@@ -10,6 +10,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Priority, TaskSpec, TaskState
 from ariacluster.messages import message, to_text
+from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, candidates, decide
 from ariacluster_node.scheduler.placement import explain, origin_wait_reason
 from ariacluster_node.state.cluster_state import ClusterState
@@ -28,7 +29,6 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=2)
 BOB = Member(id="b", name="bob", address="192.0.2.2", port=8000, raft_address="192.0.2.2:8002", slots=2)

@@ -5,11 +5,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from ariacluster.messages import message, to_text
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler import loop as leader_module
 from ariacluster_node.state.commands import Assign, Command, Drain, Outcome, Pause, Release, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
 
 A, B = "a" * 16, "b" * 16

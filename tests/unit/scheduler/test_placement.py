@@ -9,6 +9,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import Copy, CopyJob, Failure, FailureKind, GroupSpec, Task, TaskSpec
 from ariacluster.messages import to_text
+from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
     PREFETCH_TASKS,
@@ -21,7 +22,6 @@ from ariacluster_node.scheduler.placement import (
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import Hold, origins_of
-from ariacluster_node.system.status_report import NodeView, StatusReport
 
 NOW = 1_000_000
 PLAIN = ClusterSettings()

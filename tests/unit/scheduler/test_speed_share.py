@@ -11,9 +11,9 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import ClusterSettings, SlowMode
 from ariacluster.domain.speed_limit import current_limit, minutes_to_next_change, parse_hours
 from ariacluster.time_zones import minutes_later
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares, UploadShares, Use, divide
 from ariacluster_node.state.commands import UpdateSettings
-from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode
 
 MONDAY, SATURDAY = 0, 5

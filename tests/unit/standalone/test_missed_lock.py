@@ -7,13 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster_node.peers.access import ANONYMOUS, Lock, Token
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.journal import Journal
 from ariacluster_node.standalone.local_changes import LocalTable
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.merge_rules import export_commands, restrict_import
-from ariacluster_node.system.access import ANONYMOUS, Lock, Token
 from tests.support.models.copy_cluster import LINK, RESULT, CopyCluster
 from tests.support.models.group_cluster import GROUP, GroupCluster, completion, edit, listed, settled, sync
 

@@ -22,6 +22,7 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskSpec, TaskState
 from ariacluster.messages import to_text
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import commands, log_codec, state_machine
 from ariacluster_node.state import replica as replica_module
@@ -38,7 +39,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.replica import MAX_COMMANDS, Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeConsensus
 from tests.support.fakes.site import SPEC, FakeSite, turns, until

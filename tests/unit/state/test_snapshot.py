@@ -7,6 +7,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state import cluster_state
 from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.cluster_state import ClusterState
@@ -44,7 +45,6 @@ from ariacluster_node.state.snapshot import (
     take,
 )
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.system.node_info import Membership
 from tests.support.models.invariants import check, derived
 
 SPEC = TaskSpec(urls=("http://one/f",), options={"split": "4"}, headers=("A: b",), tags={"gpu": "yes"})

@@ -24,6 +24,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
     Admit,
@@ -98,7 +99,6 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import HANDLERS, MAX_REMEMBERED_PROPOSALS, TASK_HANDLERS, ApplyResult, apply
-from ariacluster_node.system.node_info import Membership
 
 SPEC = TaskSpec(urls=("http://one/f",))
 RESULT = Result(total_bytes=7, file_count=1)

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.member import UNKNOWN_FREE
 from ariacluster.messages import to_text
 from ariacluster_node.storage.download_folder import SAVED_FILE
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.machine import LocalMachine
-from ariacluster_node.system.status_report import UNKNOWN_FREE
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 

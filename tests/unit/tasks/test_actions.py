@@ -7,6 +7,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -22,7 +23,6 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16

@@ -25,6 +25,7 @@ from ariacluster.protocol.routes import SORTS
 from ariacluster_node.aria2_rpc.gids import find_download
 from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.events.subscriptions import EventHub
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -37,7 +38,6 @@ from ariacluster_node.state.commands import (
     WantCopy,
 )
 from ariacluster_node.storage.interface import FileRow, ManifestFile
-from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.tasks import contents, file_pages
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.tasks.listings import Listings

@@ -12,6 +12,7 @@ from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.task import CopyJob, FileEntry, Priority, Result, TaskSpec
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
+from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -26,7 +27,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
-from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.tasks import query as query_module
 from ariacluster_node.tasks import query as task_index_module
 from ariacluster_node.tasks.query import TaskQuery

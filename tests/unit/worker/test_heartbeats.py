@@ -9,8 +9,8 @@ import pytest
 from ariacluster.domain.errors import InvalidInput, NoLeader
 from ariacluster_node.aria2.interface import Aria2Totals
 from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
+from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
 from ariacluster_node.worker.heartbeats import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker

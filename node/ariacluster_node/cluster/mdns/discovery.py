@@ -33,8 +33,8 @@ from ariacluster_node.cluster.mdns.records import (
     node_of_host,
     to_service_info,
 )
+from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system.concurrency import until_next
-from ariacluster_node.system.node_info import NodeInfo
 
 log = structlog.get_logger()
 

@@ -9,7 +9,7 @@ from zeroconf.asyncio import AsyncServiceInfo
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.mdns.address_choice import Interface, reachable
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 log = structlog.get_logger()
 

@@ -12,9 +12,9 @@ import structlog
 
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.peers.address_check import PeerAddresses
+from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.transport.connection import NOT_A_MEMBER, UNKNOWN_TO_PEER, Stream, StreamHandler
-from ariacluster_node.system.peer_address_check import PeerAddresses
-from ariacluster_node.system.peer_tls import PeerTls
 
 DIAL_TIMEOUT_S = 3.0
 """For all addresses of a name together."""

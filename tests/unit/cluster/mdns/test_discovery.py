@@ -18,7 +18,7 @@ from ariacluster_node.cluster.mdns import discovery as module
 from ariacluster_node.cluster.mdns import records
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 from tests.support.fakes.discovery import wait_until
 
 LOOPBACK = "127.0.0.1"

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 ID = "00000000000000aa"
 ENTRY = entry_name(ID)

@@ -4,9 +4,6 @@ import msgspec
 
 from ariacluster.domain.member import Member
 
-UNKNOWN_FREE = 2**52
-"""The free bytes of a disk that doesn't tell them. Every download fits, and only a failed write shows that it is full."""
-
 OFFLINE_AFTER_S = 5.0
 """Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
 

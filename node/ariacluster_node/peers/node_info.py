@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from ariacluster.domain.member import Member, host_port
-from ariacluster_node.system.access import Access
+from ariacluster_node.peers.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
 """Cluster ids are part of folder and file names on the nodes."""

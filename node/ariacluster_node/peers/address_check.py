@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from ariacluster.domain.member import parse_address
 from ariacluster.protocol.allowed_networks import LINK_LOCAL, LOOPBACK, contains, is_this_machine, on_link
-from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.peers.node_info import NodeInfo
 
 
 class PeerAddresses:

@@ -6,7 +6,7 @@ import unicodedata
 from cryptography.exceptions import InvalidKey
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-from ariacluster_node.system.access import Lock
+from ariacluster_node.peers.access import Lock
 
 MEMORY_KIB, ITERATIONS = 19 * 1024, 2
 """OWASP's recommendation for Argon2id with one lane, which a small NAS can afford."""
