@@ -18,8 +18,8 @@ from ariacluster.domain.errors import ConfigError, InvalidInput
 from ariacluster.domain.member import DEFAULT_FORGET_AFTER_S, DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS
 from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS
 from ariacluster.messages import to_text
-from ariacluster.protocol.access import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.lock import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]

@@ -1,6 +1,6 @@
 """The command line.
 
-Entry point: `main.py` lists the commands; `run.py` connects to a node and turns errors into messages and exit codes.
+Entry point: `main.py` lists the commands; `command_runner.py` connects to a node and turns errors into messages and exit codes.
 
 Invariants:
 - Commands get resources from the client and pass them to a view. Live views are pure functions from events to lines; only

@@ -78,7 +78,7 @@ class Invocation:
 
     def client(self, *, sends_password: bool = False) -> "AbstractAsyncContextManager[NodeClient]":
         """Connect to the node given by `--url`, the environment or discovery; see `run.connect`."""
-        from ariacluster.cli.run import connect
+        from ariacluster.cli.command_runner import connect
 
         return connect(self.url_option, self.output, sends_password=sends_password)
 
@@ -152,7 +152,7 @@ def command(app: typer.Typer, name: str, *, examples: list[str]) -> Callable[[Wo
 
     def register(work: Work) -> Work:
         def run(ctx: typer.Context, **arguments: Any) -> None:
-            from ariacluster.cli.run import run_command
+            from ariacluster.cli.command_runner import run_command
 
             invocation = invocation_of(ctx)
             invocation.update(arguments.pop("output"), arguments.pop("url"), arguments.pop("debug"))

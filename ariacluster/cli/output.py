@@ -14,7 +14,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import hide_secrets, json_safe, plain
 from ariacluster.cli.tables_and_bars import wrap_words
 from ariacluster.domain.errors import AriaClusterError, NoLeader
-from ariacluster.protocol.problems import problem_of
+from ariacluster.protocol.error_documents import problem_of
 
 if TYPE_CHECKING:
     from ariacluster.cli.command_groups import OutputFormat

@@ -15,7 +15,9 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
-from ariacluster.protocol.access import (
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
+from ariacluster.protocol.joining import JoinBody, JoinResource
+from ariacluster.protocol.lock import (
     AccessChangeResource,
     AccessResource,
     LockPlanResource,
@@ -29,8 +31,6 @@ from ariacluster.protocol.access import (
     TokenRequest,
     TokenResource,
 )
-from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
-from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import (
     BatchRequest,

@@ -33,7 +33,7 @@ from ariacluster.domain.errors import (
     Overloaded,
     UnknownOutcome,
 )
-from ariacluster.protocol import problems, routes
+from ariacluster.protocol import error_documents, routes
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster.timing import Backoff, loop_time
 
@@ -345,9 +345,9 @@ class Transport:
             writer.close()
 
     def _error_from(self, response: Response) -> AriaClusterError:
-        if response.media_type != problems.CONTENT_TYPE and response.status < 500:
+        if response.media_type != error_documents.CONTENT_TYPE and response.status < 500:
             return self._not_a_node()
-        error = problems.error_of(response.status, response.body)
+        error = error_documents.error_of(response.status, response.body)
         if isinstance(error, MethodNotAllowed):
             return MethodNotAllowed("client.old_node", url=self.url)
         return error

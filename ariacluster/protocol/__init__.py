@@ -4,5 +4,5 @@ Entry point: `routes.py` has the paths, `requests.py` and `resources.py` the bod
 
 Invariants:
 - Server and client use the same types, and the OpenAPI document is generated from them.
-- Errors are RFC 9457 problem documents with a stable `code` (`problems.py`).
+- Errors are RFC 9457 problem documents with a stable `code` (`error_documents.py`).
 """

@@ -16,7 +16,7 @@ from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.listing import Skipped
 from ariacluster.domain.task import Copies, FailureKind
 from ariacluster.messages import Values, message, text_fields
-from ariacluster.protocol.problems import Problem
+from ariacluster.protocol.error_documents import Problem
 from ariacluster.units import format_size
 
 SERVER_WAITS = ("waiting.unknown_host", "waiting.no_connection")

@@ -21,7 +21,7 @@ from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node import terminal_messages
 from ariacluster_node.api import client_limits
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.server import webapp_process, webapp_proxy
 from ariacluster_node.api.server.https import ServerCertificate
 from ariacluster_node.aria2.command_line import Aria2Flags
@@ -32,7 +32,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver

@@ -22,7 +22,7 @@ from ariacluster_node.api import hub_mirror, peers
 from ariacluster_node.api import metrics as metrics_api
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.metrics import Counters
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2_rpc import routes as aria2_rpc
@@ -31,7 +31,7 @@ from ariacluster_node.aria2_rpc.notifications import Notifier
 from ariacluster_node.aria2_rpc.secret import Secret
 from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.aria2_rpc.tell_status import StatusReader
-from ariacluster_node.arrivals.service import Arrivals
+from ariacluster_node.arrivals.arrival_command import Arrivals
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
@@ -53,25 +53,25 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
-from ariacluster_node.files.copy_keeper import CopyKeeper
-from ariacluster_node.files.copy_scheduler import CopyScheduler
+from ariacluster_node.files.folder_reconciler import CopyKeeper
+from ariacluster_node.files.leader_loop import CopyScheduler
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.interface import SmallFileClients
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.uplinks import UplinkBalancer
+from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.groups.downloaded_files import DownloadedFiles
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.groups.listing_merge import merge_listings
-from ariacluster_node.groups.service import Groups
 from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
-from ariacluster_node.lock.service import LockService
-from ariacluster_node.models.cache_keeper import CacheKeeper
+from ariacluster_node.lock.lock_and_login import LockService
+from ariacluster_node.models.hf_cache_reconciler import CacheKeeper
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.mirror import Mirror
@@ -83,7 +83,7 @@ from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.sources.interface import Lister
-from ariacluster_node.standalone.service import Standalone
+from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors

@@ -21,9 +21,9 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Download, Job
-from ariacluster_node.gateway import network as network_module
+from ariacluster_node.gateway import connections as network_module
 from ariacluster_node.gateway import server as server_module
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ports
 from tests.support.processes import until

@@ -9,7 +9,7 @@ import pytest
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.gateway import origin_probe
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, OriginProbe, Probe
 from ariacluster_node.gateway.resolver import Resolver
 from tests.support import ports

@@ -13,7 +13,7 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Detail, Download, Job
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage import partial_downloads
 from tests.support.processes import until

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.copy_placement import plan
-from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyWork
+from ariacluster_node.files.folder_reconciler import CopyKeeper
 from ariacluster_node.state import file_commands
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.storage import safe_paths

@@ -7,7 +7,7 @@ from ariacluster_node.raft import voter_configuration
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.hand_over import _local_commands, _with_sync, hand_over_commands
-from ariacluster_node.standalone.service import Standalone
+from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state import cluster_commands, keepers
 from ariacluster_node.worker.worker import Worker
 from tests.file_simulation.mutations import Mutation

@@ -10,7 +10,7 @@ from ariacluster.messages import to_text
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.errors import host_error, status_error
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.commands import Refusal
 from ariacluster_node.state.retry import NO_CONNECTION

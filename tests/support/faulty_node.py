@@ -20,7 +20,7 @@ from ariacluster_node import main, node, wiring
 from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement
-from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyWork
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.finished_downloads import FinishedDownloads

@@ -18,8 +18,8 @@ from ariacluster.domain.errors import (
     Unauthorized,
     UnknownOutcome,
 )
-from ariacluster.protocol.access import AccessChangeResource, SessionResource
 from ariacluster.protocol.host_check import is_https
+from ariacluster.protocol.lock import AccessChangeResource, SessionResource
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.logins import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins

@@ -15,8 +15,8 @@ from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, Unauthorized
-from ariacluster.protocol.access import AccessResource
 from ariacluster.protocol.host_check import is_https
+from ariacluster.protocol.lock import AccessResource
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui import assets
 from ariacluster_ui.i18n import translate

@@ -17,7 +17,7 @@ from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
-from ariacluster.protocol.access import AccessChangeResource, AccessResource, SessionResource
+from ariacluster.protocol.lock import AccessChangeResource, AccessResource, SessionResource
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.resources import (
     HistoryEntry,

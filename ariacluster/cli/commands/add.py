@@ -49,9 +49,9 @@ from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.pasted_links import find_links, with_scheme
 from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
 from ariacluster.messages import to_text
+from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.input_file import InputEntry, parse
-from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.resources import TaskResource
 

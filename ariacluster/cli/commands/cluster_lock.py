@@ -13,7 +13,7 @@ from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.domain.errors import Conflict, InvalidInput, Unauthorized
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.access import AccessChangeResource, LockPlanResource, check_new_password
+from ariacluster.protocol.lock import AccessChangeResource, LockPlanResource, check_new_password
 
 PasswordFileOption = Annotated[
     Path | None, typer.Option("--password-file", metavar="FILE", help="Read the new password from this file.")

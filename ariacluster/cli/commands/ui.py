@@ -23,7 +23,7 @@ from ariacluster.client.address import configured_token, locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.member import host_port
-from ariacluster.protocol.access import LoginLinkResource
+from ariacluster.protocol.lock import LoginLinkResource
 
 OPENER_TIMEOUT_S = 1.0
 """An opener that finds no browser has failed by then."""

@@ -11,9 +11,9 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllow
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import (
+    aria2_client_setup,
     authorization,
     client_limits,
-    clients,
     cluster,
     groups,
     health,
@@ -26,10 +26,10 @@ from ariacluster_node.api import (
 )
 from ariacluster_node.api.hub_mirror import hub_error_response, is_for_mirror
 from ariacluster_node.api.peers import refuse_strangers
+from ariacluster_node.api.request_guard import GUARD, RequestGuard
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response, share_error_page
 from ariacluster_node.api.route_declarations import needs
-from ariacluster_node.api.security import GUARD, RequestGuard
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
 from ariacluster_node.state.replica import Mode
 from ariacluster_node.system.concurrency import thread_slot
@@ -66,7 +66,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     client_limits.add_to(app)
     authorization.add_to(app)
     app.on_response_prepare.append(_add_headers)
-    for module in (tasks, groups, nodes, settings, clients, cluster, lock, history, openapi, health):
+    for module in (tasks, groups, nodes, settings, aria2_client_setup, cluster, lock, history, openapi, health):
         app.add_routes(module.routes)
     app.router.add_get("/", start_page)
     return app

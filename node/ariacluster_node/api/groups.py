@@ -17,7 +17,7 @@ from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import TEXT, Parameter, Routes
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.api.tasks import MAX_BATCH_BYTES
-from ariacluster_node.groups.service import Groups
+from ariacluster_node.groups.add_and_sync import Groups
 
 routes = Routes()
 

@@ -4,8 +4,21 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import Conflict, Forbidden, NotFound, TooManyGuesses, Unauthorized
-from ariacluster.protocol import access, allowed_networks
+from ariacluster.protocol import allowed_networks
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.lock import (
+    AccessChangeResource,
+    AccessResource,
+    LockPlanResource,
+    LockRequest,
+    LoginLinkResource,
+    LoginRequest,
+    NewTokenResource,
+    PasswordRequest,
+    SessionResource,
+    TokenRequest,
+    TokenResource,
+)
 from ariacluster.protocol.resources import NamedId
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api.authorization import principal_of
@@ -14,7 +27,7 @@ from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import ID, Parameter, Routes
 from ariacluster_node.api.services import SERVICES, read_services, write_services
-from ariacluster_node.lock.service import LockService
+from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.state.credential_encryption import TRACKER, SecretTracker
 
 routes = Routes()
@@ -31,14 +44,14 @@ EXAMPLE_PASSWORD = "correct horse battery staple"
     "get",
     paths.ACCESS,
     "Check whether the cluster is locked, and what your token allows",
-    access.AccessResource,
+    AccessResource,
     local=True,
     scope="public",
 )
 async def show_access(request: web.Request) -> web.Response:
     check_query(request)
     principal, node = principal_of(request), request.app[SERVICES].local_node
-    resource = access.AccessResource(
+    resource = AccessResource(
         locked=node.lock is not None,
         scope=principal.scope,
         owner=principal.is_owner or principal.has_proof,
@@ -53,15 +66,15 @@ async def show_access(request: web.Request) -> web.Response:
     "post",
     paths.LOGIN,
     "Exchange the password or a one-time link for a session",
-    access.SessionResource,
-    body=access.LoginRequest,
+    SessionResource,
+    body=LoginRequest,
     example={"password": EXAMPLE_PASSWORD},
     errors=(Unauthorized, TooManyGuesses, Conflict),
     local=True,
     scope="public",
 )
 async def login(request: web.Request) -> web.Response:
-    body = await parse_body(request, access.LoginRequest, max_bytes=MAX_LOGIN_BYTES)
+    body = await parse_body(request, LoginRequest, max_bytes=MAX_LOGIN_BYTES)
     services = request.app[SERVICES]
     if body.link_code is None:
         session = await services.lock.login(body.password, _address_of(request, body.visitor))
@@ -74,7 +87,7 @@ async def login(request: web.Request) -> web.Response:
     "post",
     paths.LOGIN_LINKS,
     "Create a one-time link to the web app (owner token only)",
-    access.LoginLinkResource,
+    LoginLinkResource,
     errors=(Conflict,),
     local=True,
 )
@@ -89,12 +102,10 @@ async def create_login_link(request: web.Request) -> web.Response:
     code = services.authenticator.create_link_code()
     # Browsers send the part after `#` to no server, so it gets into no log and no `Referer`, and a preview can't use it up.
     url = f"{member.ui_url}{paths.WEB_LOGIN_LINK}#{code.text}"
-    return json_response(access.LoginLinkResource(url=url, expires_at=to_datetime(code.expires_at)), headers=NO_STORE)
+    return json_response(LoginLinkResource(url=url, expires_at=to_datetime(code.expires_at)), headers=NO_STORE)
 
 
-@routes.operation(
-    "get", paths.CLUSTER_LOCK, "Show what to check before locking (owner token only)", access.LockPlanResource
-)
+@routes.operation("get", paths.CLUSTER_LOCK, "Show what to check before locking (owner token only)", LockPlanResource)
 async def plan(request: web.Request) -> web.Response:
     principal_of(request).require_owner()
     check_query(request, "fresh")
@@ -106,19 +117,19 @@ async def plan(request: web.Request) -> web.Response:
     "post",
     paths.CLUSTER_LOCK,
     "Lock the cluster, or renew its lock (owner token only)",
-    access.AccessChangeResource,
-    body=access.LockRequest,
+    AccessChangeResource,
+    body=LockRequest,
     example={"password": EXAMPLE_PASSWORD, "confirm": "0123456789abcdef"},
     errors=(Conflict,),
 )
 async def lock(request: web.Request) -> web.Response:
     principal_of(request).require_owner()
-    body = await parse_body(request, access.LockRequest)
+    body = await parse_body(request, LockRequest)
     service = await _lock_service(request)
     return json_response(await service.lock(body.password, body.confirm))
 
 
-@routes.operation("delete", paths.CLUSTER_LOCK, "Unlock the cluster", access.AccessChangeResource, errors=(Conflict,))
+@routes.operation("delete", paths.CLUSTER_LOCK, "Unlock the cluster", AccessChangeResource, errors=(Conflict,))
 async def unlock(request: web.Request) -> web.Response:
     service = await _lock_service(request)
     return json_response(await service.unlock())
@@ -128,20 +139,20 @@ async def unlock(request: web.Request) -> web.Response:
     "put",
     paths.CLUSTER_PASSWORD,
     "Change the password, and end all logins",
-    access.AccessChangeResource,
-    body=access.PasswordRequest,
+    AccessChangeResource,
+    body=PasswordRequest,
     example={"password": EXAMPLE_PASSWORD, "old_password": "the old password"},
     errors=(TooManyGuesses, Conflict),
 )
 async def change_password(request: web.Request) -> web.Response:
-    body = await parse_body(request, access.PasswordRequest)
+    body = await parse_body(request, PasswordRequest)
     if body.old_password is None:
         principal_of(request).require_owner()
     service, address = await _lock_service(request), _address_of(request, body.visitor)
     return json_response(await service.change_password(body.password, body.old_password, address))
 
 
-@routes.operation("get", paths.TOKENS, "List tokens", list[access.TokenResource])
+@routes.operation("get", paths.TOKENS, "List tokens", list[TokenResource])
 async def list_tokens(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
@@ -152,14 +163,14 @@ async def list_tokens(request: web.Request) -> web.Response:
     "post",
     paths.TOKENS,
     "Create a token",
-    access.NewTokenResource,
+    NewTokenResource,
     status=201,
-    body=access.TokenRequest,
+    body=TokenRequest,
     example={"name": "sonarr", "scope": "downloads"},
     errors=(Conflict,),
 )
 async def create_token(request: web.Request) -> web.Response:
-    body = await parse_body(request, access.TokenRequest)
+    body = await parse_body(request, TokenRequest)
     service = await _lock_service(request)
     return json_response(await service.create_token(body.name, body.scope), status=201, headers=NO_STORE)
 
@@ -168,7 +179,7 @@ async def create_token(request: web.Request) -> web.Response:
     "delete",
     paths.TOKEN,
     "Revoke a token, and close its streams",
-    access.AccessChangeResource,
+    AccessChangeResource,
     parameters=(Parameter("name", "The token's name.", ID, "path"),),
     errors=(NotFound, Conflict),
 )

@@ -10,10 +10,10 @@ from aiohttp import web
 
 from ariacluster import __version__
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol import problems
+from ariacluster.protocol import error_documents
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api import (
-    clients,
+    aria2_client_setup,
     cluster,
     events,
     files,
@@ -77,14 +77,27 @@ FILES = {"page.html": "text/html", "page.js": "text/javascript", "page.css": "te
 
 def operations() -> list[Operation]:
     """Return the descriptions of all requests."""
-    modules = (tasks, groups, nodes, files, settings, clients, cluster, lock, history, events, metrics, health)
+    modules = (
+        tasks,
+        groups,
+        nodes,
+        files,
+        settings,
+        aria2_client_setup,
+        cluster,
+        lock,
+        history,
+        events,
+        metrics,
+        health,
+    )
     return [operation for module in modules for operation in module.routes.operations] + routes.operations
 
 
 @cache
 def document() -> Json:
     """Return the OpenAPI document."""
-    types = {problems.Problem}
+    types = {error_documents.Problem}
     for operation in operations():
         types |= {kind for kind in (_response_type(operation), operation.body) if kind is not None and kind is not str}
     ordered = sorted(types, key=str)
@@ -200,7 +213,9 @@ def _errors(operation: Operation, schemas: Schemas) -> Json:
         }
         described[str(status)] = {
             "description": "; ".join(f"`{error.code}`: {error.title}" for error in kinds),
-            "content": {problems.CONTENT_TYPE: {"schema": schemas[problems.Problem], "examples": examples}},
+            "content": {
+                error_documents.CONTENT_TYPE: {"schema": schemas[error_documents.Problem], "examples": examples}
+            },
         }
         if status == 503:
             described[str(status)]["headers"] = {"Retry-After": {"$ref": "#/components/headers/Retry-After"}}

@@ -10,7 +10,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.messages import choose_language, to_text
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster.protocol.problems import CONTENT_TYPE, problem_of
+from ariacluster.protocol.error_documents import CONTENT_TYPE, problem_of
 from ariacluster_node.api.services import Services
 
 _ERROR_PAGE = """<!doctype html>

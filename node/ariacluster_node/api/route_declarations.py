@@ -26,7 +26,7 @@ from ariacluster.domain.errors import (
     UnsupportedMediaType,
 )
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.access import Scope
+from ariacluster.protocol.lock import Scope
 
 Json = dict[str, Any]
 

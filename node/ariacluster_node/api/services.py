@@ -18,9 +18,9 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
-from ariacluster_node.groups.service import Groups
+from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.lock.authentication import Authenticator
-from ariacluster_node.lock.service import LockService
+from ariacluster_node.lock.lock_and_login import LockService
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.actions import TaskActions

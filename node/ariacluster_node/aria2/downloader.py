@@ -33,13 +33,13 @@ from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, Superv
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.aria2_responses import GatewayDownload
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.errors import GatewayError, Redirected
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
-from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
 from ariacluster_node.state.retry import (
     BAD_TORRENT,

@@ -21,7 +21,7 @@ from ariacluster.domain.url_parser import decoded, fields, split
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job, options_of, unusable_name
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.rpc import Call
-from ariacluster_node.gateway.download import GatewayDownload, Reply, reply_with
+from ariacluster_node.gateway.aria2_responses import GatewayDownload, Reply, reply_with
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSpec

@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, 
 from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
-from ariacluster.protocol.access import Scope
+from ariacluster.protocol.lock import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options

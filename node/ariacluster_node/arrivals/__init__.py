@@ -1,6 +1,6 @@
 """Run the owner's command (`on_arrival`) when a download or a whole group has arrived on this node.
 
-Entry point: `service.py`.
+Entry point: `arrival_command.py`.
 
 Invariants:
 - The command comes from this node's configuration. Names reach it only through its environment.

@@ -1,7 +1,7 @@
 """Finished files across the cluster: serve and share them, and keep them where `deliver_to` and `copies` say.
 
-Entry point: `task_files.py` finds a task's files. `copy_scheduler.py` runs the plan of `copy_placement.py` on the leader, and
-`copy_keeper.py` makes each download folder match the table. `group_copy.py` does that for the files of a group.
+Entry point: `task_files.py` finds a task's files. `leader_loop.py` runs the plan of `copy_placement.py` on the leader, and
+`folder_reconciler.py` makes each download folder match the table. `group_copy.py` does that for the files of a group.
 
 Invariants:
 - A folder has at most one copy of a task. A job is done once; only `copies` is a standing rule.

@@ -13,9 +13,9 @@ from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.file_locations import folders_of, senders_of
-from ariacluster_node.storage.findings import Findings
+from ariacluster_node.storage.check_results import Findings
+from ariacluster_node.storage.group_parts import as_removed, with_error, with_version
 from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_FILES, FileRow, ManifestFile, RowsRequest
-from ariacluster_node.storage.parts import as_removed, with_error, with_version
 from ariacluster_node.storage.transfer import FOLLOW_S
 
 

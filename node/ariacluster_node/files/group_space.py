@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.task import Task
 from ariacluster_node.storage.disk_account import NoRoom, Reservation
+from ariacluster_node.storage.group_parts import Forecast
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.manifests import Manifest
-from ariacluster_node.storage.parts import Forecast
 from ariacluster_node.storage.stored_files import StoredFiles
 
 FILE_OVERHEAD_BYTES = 5_000

@@ -22,7 +22,8 @@ from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.duplicates import normalize_url
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.findings import Depth
+from ariacluster_node.storage.check_results import Depth
+from ariacluster_node.storage.group_parts import digest_of_small, with_version
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -37,7 +38,6 @@ from ariacluster_node.storage.interface import (
     RowsRequest,
 )
 from ariacluster_node.storage.manifests import Manifest
-from ariacluster_node.storage.parts import digest_of_small, with_version
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
 from ariacluster_node.system.concurrency import SpeedMeter

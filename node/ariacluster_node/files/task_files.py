@@ -17,8 +17,8 @@ from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, fil
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.files.copy_keeper import TASKS_PER_STEP, CopyKeeper
-from ariacluster_node.files.copy_resources import holder_gone
+from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, CopyKeeper
+from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message

@@ -10,11 +10,11 @@ import struct
 
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
-from ariacluster_node.gateway.download import FtpTransfer, GatewayDownload
+from ariacluster_node.gateway.aria2_responses import FtpTransfer, GatewayDownload
+from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import GatewayError, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
-from ariacluster_node.gateway.network import Route
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.gateway.versions import Version
 from ariacluster_node.state import retry
 

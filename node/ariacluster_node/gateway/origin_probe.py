@@ -11,9 +11,9 @@ from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, nam
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
-from ariacluster_node.gateway.session import Response, Session, name_of_server
+from ariacluster_node.gateway.origin_session import Response, Session, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.allowed_networks import ip_of
-from ariacluster_node.gateway.download import Reply, reply_with
+from ariacluster_node.gateway.aria2_responses import Reply, reply_with
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange
 
 MAX_PEERS = 50

@@ -9,8 +9,8 @@ from typing import Annotated
 import msgspec
 
 from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.origin_session import HEAD_BYTES, Response, Session
 from ariacluster_node.gateway.remote_file import ByteRange
-from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session
 from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
 from ariacluster_node.state import retry
 

@@ -25,13 +25,13 @@ from ariacluster.domain.task import Listed
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster.timing import Backoff, loop_time
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.gateway.relay import FileRequest
 from ariacluster_node.gateway.remote_file import FileSpec, RemoteFile
 from ariacluster_node.gateway.response_headers import parse_date
-from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import (
     BALANCE_INTERVAL_S,
     DIRECT,

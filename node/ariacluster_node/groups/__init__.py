@@ -1,6 +1,6 @@
 """Add and synchronize groups: folders, models and named lists of links.
 
-Entry point: `service.py`. A group is one task with a listing (`domain/listing.py`), and with keepers (`state/keepers.py`).
+Entry point: `add_and_sync.py`. A group is one task with a listing (`domain/listing.py`), and with keepers (`state/keepers.py`).
 `sync_timer.py` synchronizes groups at their intervals.
 
 Invariants:

@@ -13,7 +13,7 @@ from ariacluster.credential_detection import redact_message
 from ariacluster.domain.errors import AriaClusterError, explain
 from ariacluster.domain.task import SYNCED_ON_SCHEDULE, Task, spec_hash, sync_delay_ms
 from ariacluster.messages import message, shorten
-from ariacluster_node.groups.service import Groups
+from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.state.commands import Command, RecordSyncCheck
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS, MAX_PAUSE_S
 from ariacluster_node.system.concurrency import WakeEvent

@@ -1,6 +1,6 @@
 """The cluster's lock: its password, logins and tokens.
 
-Entry point: `service.py` changes the lock; `authentication.py` tells who sends a request.
+Entry point: `lock_and_login.py` changes the lock; `authentication.py` tells who sends a request.
 
 Invariants:
 - Each node checks credentials by itself, without a leader, against `LocalNode.access`.

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.settings import DAY_S
-from ariacluster.protocol.access import Scope, SessionResource
+from ariacluster.protocol.lock import Scope, SessionResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.access import ANONYMOUS, Lock, accepts

@@ -1,6 +1,6 @@
 """Put models and data sets where programs look for them.
 
-Entry point: `cache_keeper.py` for the cache of Hugging Face, and `mirror.py` for the mirror.
+Entry point: `hf_cache_reconciler.py` for the cache of Hugging Face, and `mirror.py` for the mirror.
 
 Invariants:
 - A program runs what it finds under a name, so only the groups that `provenance.py` accepts stand for a repository.

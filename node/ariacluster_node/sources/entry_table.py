@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.listing import Entry, SkippedEntry
-from ariacluster_node.sources.pages import LimitReached
+from ariacluster_node.sources.page_requests import LimitReached
 
 ROWS_PER_QUERY = 500
 

@@ -13,7 +13,7 @@ from ariacluster.domain.file_types import extension_of
 from ariacluster.domain.listing import Entry
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.sources.entry_table import ROWS_PER_QUERY, TemporaryDatabase
-from ariacluster_node.sources.pages import CONNECTIONS, LimitReached
+from ariacluster_node.sources.page_requests import CONNECTIONS, LimitReached
 from ariacluster_node.sources.paths import clean_path, problem_of
 from ariacluster_node.sources.walk import MAX_KEPT_CHARS, Walk, check_count
 from ariacluster_node.system.concurrency import in_turns, race

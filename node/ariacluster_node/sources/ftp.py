@@ -9,10 +9,10 @@ from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
-from ariacluster_node.gateway.network import Route
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
 from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
 from ariacluster_node.sources.interface import Listing

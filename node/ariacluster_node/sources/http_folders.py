@@ -7,7 +7,7 @@ from urllib.parse import quote, unquote
 
 from ariacluster.credential_detection import is_trusted
 from ariacluster.domain.url_parser import split
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.walk import Walk
 
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>\\^`{|}]|%(?![0-9A-Fa-f]{2})")

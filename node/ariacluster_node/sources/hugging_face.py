@@ -14,7 +14,7 @@ from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address, with_
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, status_error
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.paths import clean_path, problem_of
 from ariacluster_node.sources.walk import Walk

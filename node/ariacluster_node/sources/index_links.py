@@ -12,7 +12,7 @@ from ariacluster.credential_detection import redact_url
 from ariacluster.domain.file_names import DEFAULT_NAME
 from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary
 from ariacluster.domain.url_parser import Url, split
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.folder_tree import Child
 from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path, without_session
 

@@ -20,8 +20,8 @@ from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.error_pages import find_obstacle
 from ariacluster_node.gateway.errors import GIVE_UP, GatewayError
+from ariacluster_node.gateway.origin_session import Response, name_of_server
 from ariacluster_node.gateway.response_headers import media_type_of
-from ariacluster_node.gateway.session import Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.sources.anchors import Anchor, anchors_in
 from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
@@ -42,7 +42,7 @@ from ariacluster_node.sources.index_links import (
     values_in,
 )
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.pages import CONNECTIONS, LimitReached, Page
+from ariacluster_node.sources.page_requests import CONNECTIONS, LimitReached, Page
 from ariacluster_node.sources.paths import folder_of, last_name, shown
 from ariacluster_node.sources.walk import Walk, check_pages, valid_size
 from ariacluster_node.state.retry import BAD_RESPONSE

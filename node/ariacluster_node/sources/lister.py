@@ -10,17 +10,17 @@ from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.task import FailureKind, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.error_pages import HTML
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.gateway.response_headers import media_type_of
-from ariacluster_node.gateway.session import Session
 from ariacluster_node.sources.ftp import list_ftp
 from ariacluster_node.sources.hugging_face import list_hugging_face
 from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.page_budget import PageBudget
-from ariacluster_node.sources.pages import Pages
+from ariacluster_node.sources.page_requests import Pages
 from ariacluster_node.sources.s3 import find_bucket, list_s3
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.webdav import fetch_properties, list_share, list_webdav, share_address

@@ -11,7 +11,7 @@ from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.sources.http_folders import origin_of
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.pages import LimitReached, Page
+from ariacluster_node.sources.page_requests import LimitReached, Page
 from ariacluster_node.sources.paths import last_name
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size

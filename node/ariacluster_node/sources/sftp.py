@@ -18,11 +18,11 @@ from asyncssh.constants import FILEXFER_TYPE_UNKNOWN as UNKNOWN
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, translate
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.file_servers import child_of, folder_link, login_of
 from ariacluster_node.sources.folder_tree import Folder, add_tree
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.pages import LimitReached
+from ariacluster_node.sources.page_requests import LimitReached
 from ariacluster_node.sources.paths import shown
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.system.concurrency import race

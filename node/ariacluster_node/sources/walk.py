@@ -11,12 +11,12 @@ from ariacluster.domain.listing import MAX_ENTRIES, Entry, SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, shorten
-from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.gguf import tags_of
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.namesakes import Namesakes
-from ariacluster_node.sources.pages import LimitReached, Pages
+from ariacluster_node.sources.page_requests import LimitReached, Pages
 from ariacluster_node.sources.paths import clean_path, last_name, problem_of, shown
 from ariacluster_node.system.concurrency import in_turns
 

@@ -6,11 +6,11 @@ from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.folder_links import SHARE
 from ariacluster.domain.url_parser import fields as query_fields
 from ariacluster.domain.url_parser import split
-from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.sources.folder_tree import Child, Folder, add_tree
 from ariacluster_node.sources.http_folders import link_to, names_below, names_in, origin_of, resolve_path
 from ariacluster_node.sources.interface import Listing
-from ariacluster_node.sources.pages import Page
+from ariacluster_node.sources.page_requests import Page
 from ariacluster_node.sources.paths import folder_of
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size

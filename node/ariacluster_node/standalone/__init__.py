@@ -1,6 +1,6 @@
 """Let a node without a leader accept and run its own downloads, and hand them over when a leader is back.
 
-Entry point: `service.py`. `ownership.py` says which tasks are a node's own, `local_changes.py` changes them,
+Entry point: `mode_switch.py`. `ownership.py` says which tasks are a node's own, `local_changes.py` changes them,
 `journal.py` stores the changes, and `hand_over.py` gives them to the cluster.
 
 Invariants:

@@ -1,7 +1,7 @@
 """The files on this node's disk: staging folders, finished files with their manifests, and uploaded documents.
 
 Entry point: `staging.py`, which implements `interface.py` for downloads; `stored_files.py` for finished files, and
-`parts.py` for those of groups.
+`group_parts.py` for those of groups.
 
 Invariants:
 - A finished file is renamed into place. Its manifest is written first, so that a crash in between doesn't cause a second

@@ -10,8 +10,8 @@ from typing import TypeVar
 
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster_node.storage import partial_downloads
+from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
-from ariacluster_node.storage.findings import Depth
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.interface import (
     Incoming,

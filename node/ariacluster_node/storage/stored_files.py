@@ -26,9 +26,10 @@ from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths, split_path
 from ariacluster.domain.name_conflicts import CHANGED
+from ariacluster_node.storage.check_results import Depth, Findings, Proof
 from ariacluster_node.storage.disk_account import DiskAccount, allocated_bytes
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
-from ariacluster_node.storage.findings import Depth, Findings, Proof
+from ariacluster_node.storage.group_parts import Forecast, PartPublisher, digest_of_small, path_in, without_place
 from ariacluster_node.storage.interface import (
     BLOCK_BYTES,
     DIGEST_BYTES,
@@ -43,7 +44,6 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifest, Manifests
 from ariacluster_node.storage.open_files import LocalFile, StoredFile
-from ariacluster_node.storage.parts import Forecast, PartPublisher, digest_of_small, path_in, without_place
 from ariacluster_node.storage.pins import PINS, Pins
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
 from ariacluster_node.storage.safe_paths import (

@@ -1,7 +1,7 @@
 """Import aiohttp without CA certificates, which saves 2 MB. The node imports this module first.
 
 aiohttp loads all certificates twice, into its default TLS contexts. So HTTPS requests of a node need their own context, as in
-`gateway/network.py`.
+`gateway/connections.py`.
 """
 
 import os

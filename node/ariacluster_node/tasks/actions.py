@@ -17,7 +17,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_placement import folder_to_leave
-from ariacluster_node.files.copy_resources import holder_gone
+from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy

@@ -10,7 +10,7 @@ import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, by_code
 from ariacluster.domain.task import Task
-from ariacluster.protocol.problems import problem_of
+from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS

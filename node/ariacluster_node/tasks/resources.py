@@ -30,7 +30,7 @@ from ariacluster.protocol.resources import (
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.files.copy_resources import CopyResources
+from ariacluster_node.files.location_resources import CopyResources
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.attention import Judge

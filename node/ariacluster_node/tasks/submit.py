@@ -47,7 +47,7 @@ from ariacluster.domain.task import (
     spec_size,
 )
 from ariacluster.protocol import input_file
-from ariacluster.protocol.problems import problem_of
+from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BatchItem, BatchResult
 from ariacluster.protocol.routes import MAX_BATCH

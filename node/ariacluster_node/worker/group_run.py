@@ -22,10 +22,10 @@ from ariacluster_node.files.group_transfer import TransferContext, delete_droppe
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
 from ariacluster_node.state.file_locations import folders_of, keeping_folders
+from ariacluster_node.storage.check_results import kept_files
 from ariacluster_node.storage.disk_account import NoRoom
-from ariacluster_node.storage.findings import kept_files
+from ariacluster_node.storage.group_parts import as_removed, with_error
 from ariacluster_node.storage.interface import ManifestFile, NewFile
-from ariacluster_node.storage.parts import as_removed, with_error
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unav
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_work import MAX_TRANSFERS
+from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.replica import Replica

@@ -19,7 +19,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
-from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.folder_reconciler import CopyKeeper
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.scheduler.relay_choice import uses_relays

@@ -17,10 +17,10 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
-from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.small_files import fetch_file, may_be_small
 from ariacluster_node.gateway.uplinks import Body
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay

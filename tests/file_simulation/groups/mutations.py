@@ -1,11 +1,11 @@
 """Mutations that each take one safeguard for groups out of the node. The simulation must notice all of them."""
 
-from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyWork
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
 from ariacluster_node.state import file_commands, file_locations, keepers
+from ariacluster_node.storage.group_parts import PartPublisher
 from ariacluster_node.storage.interface import ManifestFile
-from ariacluster_node.storage.parts import PartPublisher
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.worker.group_run import GroupRun
 from tests.file_simulation.mutations import Mutation

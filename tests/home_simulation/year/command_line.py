@@ -11,14 +11,14 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from ariacluster.cli import main, run
+from ariacluster.cli import command_runner, main
 from ariacluster.cli.command_groups import Invocation
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import ConnectFailed, Transport
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol.host_check import KnownHosts
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.request_guard import RequestGuard
 from tests.home_simulation.machine import HomeNode, current_node
 
 _program = cache(main.build)
@@ -31,7 +31,7 @@ async def run_command(arguments: Sequence[str], on_line: Callable[[str], None]) 
     url = current_node().wiring.me.api_url
     cast(Any, invocation).client = lambda **_: NodeClient(url)
     # The program would run the command on a loop of its own.
-    with patch.object(run, "run_command", return_value=0) as started:
+    with patch.object(command_runner, "run_command", return_value=0) as started:
         _program()(args=list(arguments), obj=invocation, standalone_mode=False)
     try:
         return await started.call_args.args[0]() or 0

@@ -1,7 +1,7 @@
 """Mutations that each take one safeguard out of a function of the program. The year must notice all of them."""
 
 from ariacluster.cli.task_watch import Watch
-from ariacluster_node.groups.service import Groups
+from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.standalone import hand_over, local_changes, ownership
 from ariacluster_node.storage.disk_account import DiskAccount
 from ariacluster_node.storage.manifests import Owner

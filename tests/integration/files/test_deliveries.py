@@ -42,9 +42,9 @@ MB = 1_000_000
 
 NEVER_STANDALONE = """
 from ariacluster_node import main
-from ariacluster_node.standalone import service
+from ariacluster_node.standalone import mode_switch
 
-service.STANDALONE_AFTER_S = 3600
+mode_switch.STANDALONE_AFTER_S = 3600
 main.main()
 """
 

@@ -11,7 +11,7 @@ import pytest
 
 from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.problems import Problem
+from ariacluster.protocol.error_documents import Problem
 from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.openapi import document, operations
 from tests.support.fakes.site import FakeSite

@@ -26,7 +26,7 @@ from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from tests.support.processes import until
 from tests.support.servers import torrent
@@ -230,7 +230,7 @@ OWNER = """
 import asyncio, sys
 from pathlib import Path
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.aria2.command_line import Aria2Flags
 

@@ -13,7 +13,7 @@ import pytest
 
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
 from ariacluster.messages import to_text
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Resume, Start, Submit
 from tests.support.fakes.site import FakeSite, until, working
 from tests.support.servers import serving

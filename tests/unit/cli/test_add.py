@@ -11,7 +11,7 @@ import pytest
 from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task import MAX_DOCUMENT, digest_of
-from ariacluster.protocol.problems import Problem
+from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.state.commands import MarkLost

@@ -17,7 +17,7 @@ from ariacluster.domain.errors import NoLeader, Overloaded
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Priority, TaskSpec
-from ariacluster.protocol.problems import Problem
+from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.resources import (
     ClusterResource,
     NodeResource,

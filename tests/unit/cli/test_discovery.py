@@ -5,8 +5,8 @@ import secrets
 
 import pytest
 
+from ariacluster.cli import command_runner as cli_run
 from ariacluster.cli import discovery
-from ariacluster.cli import run as cli_run
 from ariacluster.cli.discovery import DiscoveredNode, choose, listen
 from ariacluster.cli.main import main
 from ariacluster.client.address import is_node

@@ -16,7 +16,7 @@ from ariacluster_node.storage.interface import BatchRequest, FileRow, Rows, Rows
 from tests.support.fakes.site import FakeSite
 from tests.support.models.group_cluster import GROUP, sync
 from tests.unit.storage.steps import A, below, edit
-from tests.unit.storage.test_parts import FIRST, on_disk, publish
+from tests.unit.storage.test_group_parts import FIRST, on_disk, publish
 
 
 async def no_entries(_listing: object, _index: int) -> dict[int, Any]:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.gateway import origin_probe, resolver
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, Probe
 from tests.support.fakes.clock import FakeClock
 from tests.support.ports import free_port

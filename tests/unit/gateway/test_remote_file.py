@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state.retry import CANNOT_RESUME, RANGE_MISMATCH
 from tests.support.servers.scripted import file, scripted
+from tests.unit.gateway.test_origin_session import session
 from tests.unit.gateway.test_response_headers import parsed
-from tests.unit.gateway.test_session import session
 
 BODY = bytes(2000)
 

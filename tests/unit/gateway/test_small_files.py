@@ -14,9 +14,9 @@ from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.gateway import small_files
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.small_files import ConnectionLimit, HttpSmallFiles

@@ -13,12 +13,12 @@ from ariacluster.domain.errors import Conflict
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.gateway_jobs import addresses_to_split
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.aria2_responses import GatewayDownload
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
-from ariacluster_node.gateway.session import Session
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.aria2_responses import GatewayDownload
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange
 from tests.support.servers.scripted import Response, scripted
-from tests.unit.gateway.test_session import session
+from tests.unit.gateway.test_origin_session import session
 
 
 @pytest.mark.parametrize(("delay", "requests"), [("600", 1), ("0", 2)])

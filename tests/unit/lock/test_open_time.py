@@ -24,7 +24,7 @@ from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.support.fakes.site import until
 from tests.support.locked import PASSWORD, proof_of_ownership
 from tests.support.models.copy_cluster import CopyCluster
-from tests.unit.lock.test_service import lock
+from tests.unit.lock.test_lock_and_login import lock
 from tests.unit.lock.test_strangers import call
 
 pytestmark = pytest.mark.medium

@@ -15,7 +15,7 @@ from ariacluster_node.api import client_limits
 from ariacluster_node.state.commands import ImportCluster
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.unit.api.test_cluster import STRANGER
-from tests.unit.lock.test_service import lock
+from tests.unit.lock.test_lock_and_login import lock
 
 WEBSITE = "https://evil.example.com"
 

@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.task import GroupSpec, TaskSpec
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import walk
 from ariacluster_node.sources.ftp import Line, parse_list, parse_mlsd

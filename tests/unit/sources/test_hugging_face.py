@@ -11,8 +11,8 @@ from ariacluster.domain.hub_links import DEFAULT_HUB, HubFolder, parse_address, 
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
 from ariacluster.domain.task_validation import validate_task
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import status_error
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.system.clock import SystemClock

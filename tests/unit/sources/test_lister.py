@@ -13,9 +13,9 @@ from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
 from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.task import GroupSpec, TaskSpec
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.sources import folder_tree, lister, page_budget, pages, walk
+from ariacluster_node.sources import folder_tree, lister, page_budget, page_requests, walk
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.system.clock import SystemClock
 from tests.support.servers.scripted import Request, Response, Script, redirect, scripted
@@ -25,9 +25,9 @@ HTML = {"Content-Type": "text/html"}
 
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pages, "RETRY_DELAYS_S", (0, 0, 0))
-    monkeypatch.setattr(pages, "RATE_LIMIT_DELAYS_S", {503: (0, 0, 0)})
-    monkeypatch.setattr(pages, "MAX_GAP_S", 0.01)
+    monkeypatch.setattr(page_requests, "RETRY_DELAYS_S", (0, 0, 0))
+    monkeypatch.setattr(page_requests, "RATE_LIMIT_DELAYS_S", {503: (0, 0, 0)})
+    monkeypatch.setattr(page_requests, "MAX_GAP_S", 0.01)
 
 
 def index(*links: str, extra: str = "") -> Response:
@@ -403,16 +403,16 @@ async def test_large_pages_of_all_listings_take_turns(monkeypatch: pytest.Monkey
     monkeypatch.setattr(page_budget, "FREE_BYTES", 0)
     large = Response(200, HTML | {"Content-Encoding": "gzip"}, gzip.compress(bytes(index("a.x").body) + b" " * 900_000))
     script = site({"/d/": index(*(f"{n}/" for n in range(4)))} | {f"/d/{n}/": large for n in range(4)})
-    open_pages: list[pages.Page] = []
+    open_pages: list[page_requests.Page] = []
     held = []
-    read = pages.Pages._read
+    read = page_requests.Pages._read
 
-    async def watched_read(*arguments: Any, **keywords: Any) -> pages.Page:
+    async def watched_read(*arguments: Any, **keywords: Any) -> page_requests.Page:
         open_pages.append(page := await read(*arguments, **keywords))
         held.append(sum(len(one.body) for one in open_pages))
         return page
 
-    monkeypatch.setattr(pages.Pages, "_read", watched_read)
+    monkeypatch.setattr(page_requests.Pages, "_read", watched_read)
     network = Network(Resolver().addresses, allow_local=True)
     shared = lister.SourceLister(network, SystemClock())
     async with scripted(script) as server:
@@ -528,11 +528,11 @@ async def test_busy_server_is_asked_again() -> None:
 
 
 async def test_refusals_within_one_window_slow_a_listing_down_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pages, "MAX_GAP_S", 60.0)
-    pace = pages._Pace()
+    monkeypatch.setattr(page_requests, "MAX_GAP_S", 60.0)
+    pace = page_requests._Pace()
     for _ in range(3):
         pace.slow_down(await pace.wait(), wait_s=0)
-    assert pace._gap_s == pages.MIN_GAP_S
+    assert pace._gap_s == page_requests.MIN_GAP_S
 
 
 async def test_only_selected_files_are_asked_for_their_size() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster_node.storage.findings import Depth
+from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.staging import LocalDownloadStorage

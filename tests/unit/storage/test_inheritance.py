@@ -7,14 +7,14 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.name_conflicts import Naming
+from ariacluster_node.storage.group_parts import Forecast, as_removed
 from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
-from ariacluster_node.storage.parts import Forecast, as_removed
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import A, B, below, edit, faults, write
+from .test_group_parts import FIRST, SECOND, on_disk, publish_as
 from .test_manifests import forget
-from .test_parts import FIRST, SECOND, on_disk, publish_as
 
 Fates = dict[str, Fate]
 

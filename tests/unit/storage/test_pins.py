@@ -11,7 +11,7 @@ from ariacluster_node.storage.pins import NoHardLinks
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import NODE, OTHER, A, Nodes, edit, refuse
-from .test_parts import FIRST, SECOND, head_of, publish
+from .test_group_parts import FIRST, SECOND, head_of, publish
 
 
 async def pin(folders: LocalDownloadStorage) -> Path:

@@ -17,7 +17,7 @@ import pytest
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.storage import stored_files
-from ariacluster_node.storage.findings import Proof
+from ariacluster_node.storage.check_results import Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.single_calls import discard

@@ -4,8 +4,8 @@ import pytest
 from starlette.requests import Request
 
 from ariacluster.client.client import NodeClient
-from ariacluster.protocol.access import LockPlanResource, LockSetting
-from ariacluster_node.lock import service
+from ariacluster.protocol.lock import LockPlanResource, LockSetting
+from ariacluster_node.lock import lock_and_login
 from ariacluster_ui.login_forms import LoginForms
 from ariacluster_ui.logins import Logins
 from ariacluster_ui.plain_pages import render
@@ -16,7 +16,7 @@ from tests.support.locked import PASSWORD, proof_of_ownership
 
 
 async def test_unconfirmed_lock_logs_in_and_names_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "CONFIRM_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(lock_and_login, "CONFIRM_TIMEOUT_S", 0.3)
     async with served_site("alpha", "beta", "gamma", scheduling=False) as site:
         api = site.apis["alpha"]
         store, proof = Store(api.url), proof_of_ownership(api.node.services.authenticator)

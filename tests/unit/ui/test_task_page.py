@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.protocol.problems import Problem
+from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import BatchItem, LiveFile, LiveResource, TaskResource
 from ariacluster_ui.actions.submit_downloads import parse_options

@@ -13,7 +13,7 @@ from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.peer_client import FilesRef
 from ariacluster_node.files import peer_transfers
-from ariacluster_node.files.copy_work import MAX_TRANSFERS
+from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,

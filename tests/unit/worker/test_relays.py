@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.interface import SmallFile
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.versions import Version

@@ -5,7 +5,7 @@ from typing import Any, get_args
 
 from nicegui import ui
 
-from ariacluster.protocol.access import Scope
+from ariacluster.protocol.lock import Scope
 from ariacluster_ui.components import AccessSettings
 from ariacluster_ui.dialog import copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t

@@ -15,8 +15,8 @@ from ariacluster.domain.hub_links import is_file_link, quantization_of
 from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.domain.task_validation import is_plain_file
 from ariacluster.protocol import input_file
+from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.groups import GroupCreate
-from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.task import ATTENTION, INTACT
-from ariacluster.protocol.problems import error_from
+from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import BulkResult, GroupResource, TaskResource
 from ariacluster_ui.i18n import translate

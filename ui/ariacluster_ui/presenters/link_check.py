@@ -9,7 +9,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task_validation import validate_links
 from ariacluster.protocol import input_file
-from ariacluster.protocol.problems import error_from
+from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.resources import BatchItem
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster_ui.i18n import t, translate

@@ -9,10 +9,10 @@ from ariacluster.protocol import allowed_networks
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import SeedingRequest
 from ariacluster.protocol.resources import ClientSetupResource, FolderResource, NamedId
+from ariacluster_node.api.request_guard import GUARD, RequestGuard
 from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import Routes
-from ariacluster_node.api.security import GUARD, RequestGuard
 from ariacluster_node.api.services import Services, read_services, write_services
 from ariacluster_node.state.delivery_rules import targets
 

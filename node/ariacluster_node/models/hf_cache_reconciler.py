@@ -23,8 +23,8 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
 from ariacluster.domain.task import CopyState, GroupSpec, Task
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
-from ariacluster_node.files.copy_keeper import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
-from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S
+from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
 from ariacluster_node.models.known_models import oid_of
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.replica import Replica

@@ -9,16 +9,16 @@ import pytest
 
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import to_text
-from ariacluster_node.gateway import network as network_module
+from ariacluster_node.gateway import connections as network_module
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.state import retry
 from tests.support.processes import until
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.proxies import proxying, relay
 from tests.support.servers.scripted import Response, listening, scripted
-from tests.unit.gateway.test_session import fetch, session
+from tests.unit.gateway.test_origin_session import fetch, session
 
 ADDRESSES = {"files.test": ["2001:db8::1", "192.0.2.1"], "other.test": ["192.0.2.1"], "own.test": ["127.0.0.1"]}
 

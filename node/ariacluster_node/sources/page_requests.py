@@ -14,8 +14,8 @@ from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.task import FailureKind
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
+from ariacluster_node.gateway.origin_session import Response, Session
 from ariacluster_node.gateway.response_headers import encoding_of
-from ariacluster_node.gateway.session import Response, Session
 from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
 from ariacluster_node.state.retry import TIMEOUT
 

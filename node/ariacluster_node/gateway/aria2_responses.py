@@ -16,12 +16,12 @@ from urllib.parse import quote, unquote_to_bytes
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.network import Route
+from ariacluster_node.gateway.origin_session import Response, Session, name_of_server
+from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, Steering
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
-from ariacluster_node.gateway.session import Response, Session, name_of_server
-from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry

@@ -41,8 +41,8 @@ from ariacluster_node.state.file_locations import (
 )
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.storage.check_results import Depth, Findings, Proof, kept_files
 from ariacluster_node.storage.disk_account import Reservation
-from ariacluster_node.storage.findings import Depth, Findings, Proof, kept_files
 from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
 from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles

@@ -12,10 +12,10 @@ import pytest
 
 from ariacluster.domain.errors import NotFound
 from ariacluster.domain.name_conflicts import OTHER_CONTENT, Naming
-from ariacluster_node.storage.findings import Proof
+from ariacluster_node.storage.check_results import Proof
+from ariacluster_node.storage.group_parts import as_removed, digest_of_small
 from ariacluster_node.storage.interface import ORIGINALS, BatchRequest, ManifestFile, NewFile, RowsRequest
 from ariacluster_node.storage.manifests import Manifest
-from ariacluster_node.storage.parts import as_removed, digest_of_small
 from ariacluster_node.storage.staging import LocalDownloadStorage
 
 from .steps import NODE, OTHER, A, B, Nodes, below, edit, faults, power_cuts, write

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.aria2_responses import GatewayDownload
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.reader_priority import STEERING_S, Stream
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
-from ariacluster_node.gateway.session import Session
-from ariacluster_node.gateway.steering import STEERING_S, Stream
 from ariacluster_node.system.concurrency import Throttle
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until

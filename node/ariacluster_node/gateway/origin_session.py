@@ -23,6 +23,7 @@ from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
+from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, Network
 from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
@@ -33,7 +34,6 @@ from ariacluster_node.gateway.errors import (
     translate,
 )
 from ariacluster_node.gateway.lenient_http import LenientResponse
-from ariacluster_node.gateway.network import MAX_BLOCK_BYTES, Egress, Network
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import Extent, extent_of, retry_after_of
 from ariacluster_node.state import retry

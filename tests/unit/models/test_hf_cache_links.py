@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.task import Task
-from ariacluster_node.models.cache_links import CacheLinks, Link, Snapshot
+from ariacluster_node.models.hf_cache_links import CacheLinks, Link, Snapshot
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.safe_paths import fingerprint_of
 from ariacluster_node.storage.staging import LocalDownloadStorage

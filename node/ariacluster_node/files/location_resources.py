@@ -11,7 +11,7 @@ from ariacluster.messages import message, message_or_text, text_fields
 from ariacluster.protocol.resources import LocationResource, NamedId, TransferResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
-from ariacluster_node.files.copy_scheduler import free_space
+from ariacluster_node.files.leader_loop import free_space
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.placement import Candidate, drain_reason
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason

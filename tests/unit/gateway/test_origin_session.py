@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
+from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.lenient_http import _ResponseFilter
-from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, Session
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.gateway.session import MAX_REDIRECTS, Session
 from ariacluster_node.state import retry
 from tests.support.fakes.clock import FakeClock
 from tests.support.processes import until

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unauthorized, UnknownOutcome
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import sensitive_values, setting_text
-from ariacluster.protocol.access import (
+from ariacluster.protocol.lock import (
     MAX_TOKEN_NAME_CHARS,
     AccessChangeResource,
     LockMember,

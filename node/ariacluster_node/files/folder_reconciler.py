@@ -21,7 +21,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import shorten
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyWork
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
@@ -30,7 +30,7 @@ from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
-from ariacluster_node.storage.findings import Depth
+from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.interface import BLOCK_BYTES, Source
 from ariacluster_node.storage.manifests import Fate, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles

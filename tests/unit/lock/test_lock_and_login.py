@@ -9,14 +9,14 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
+from ariacluster.cli import command_runner as cli_run
 from ariacluster.cli import discovery, task_watch
-from ariacluster.cli import run as cli_run
 from ariacluster.client.client import NodeClient
 from ariacluster.client.events import TOKEN_NEEDED, Disconnected, check_refusal
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
-from ariacluster_node.lock import service
+from ariacluster_node.lock import lock_and_login
 from ariacluster_node.lock.authentication import SESSION_LIFETIME_S
 from ariacluster_node.lock.guess_limit import FREE_GUESSES
 from tests.support.cli import Run
@@ -115,7 +115,7 @@ async def test_node_that_missed_the_lock_commits_no_write_of_a_stranger(
 async def test_online_node_that_does_not_confirm_is_an_error(
     site: ServedSite, owner: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "CONFIRM_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(lock_and_login, "CONFIRM_TIMEOUT_S", 0.3)
     site.peers.unreachable.add(site.nodes["gamma"].api_address)
     with pytest.raises(UnknownOutcome, match="gamma"):
         await lock(owner)

@@ -12,7 +12,7 @@ from ariacluster.domain.member import Member
 from ariacluster.protocol import host_check
 from ariacluster_node.api import client_limits, request_parsing
 from ariacluster_node.api.client_limits import ConnectionLimiter, running_server
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import FakeSite, until
 
