@@ -1,0 +1,127 @@
+"""Find code that is hard to read in ways that ruff has no rule for.
+
+`python -m tests.support.plain_code [PATH ...]` prints the findings; `tests/unit/test_plain_code.py` allows none.
+"""
+
+import ast
+import importlib
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui")
+
+Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
+
+_NO_SUBJECT = re.compile(r"(?:It|Its|They|Their|This|These|Those|That|What|Who|Whoever|Of)\b")
+
+
+class Finding(NamedTuple):
+    line: int
+    advice: str
+
+
+def check_source(source: str, module: str = "") -> list[Finding]:
+    """Return the findings of one file. `module` is its dotted name, which is needed to find inherited docstrings."""
+    tree = ast.parse(source)
+    findings = list(_missing_docstrings(tree, module))
+    for node in ast.walk(tree):
+        findings.extend(_packed_code(node))
+        if isinstance(node, ast.Module | Definition):
+            findings.extend(_unclear_docstring(node))
+    return sorted(findings)
+
+
+def check_paths(paths: list[Path]) -> list[str]:
+    """Return the findings of the Python files at or below these paths, as `FILE:LINE: ADVICE`."""
+    lines = []
+    for path in paths:
+        files = [path] if path.is_file() else sorted(path.rglob("*.py"))
+        for file in files:
+            for finding in check_source(file.read_text("utf-8"), _module_name(file)):
+                lines.append(f"{file}:{finding.line}: {finding.advice}")
+    return lines
+
+
+def _packed_code(node: ast.AST) -> Iterator[Finding]:
+    if isinstance(node, ast.IfExp) and sum(isinstance(inner, ast.IfExp) for inner in ast.walk(node)) > 1:
+        yield Finding(node.lineno, "Make one decision per line: don't nest conditional expressions.")
+    if isinstance(node, ast.For | ast.AsyncFor | ast.comprehension) and isinstance(node.iter, ast.IfExp):
+        yield Finding(node.iter.lineno, "Put the `if` before the loop.")
+    if isinstance(node, ast.Name | ast.arg) and _bound_name(node) == "one":
+        yield Finding(node.lineno, "Name the variable `one` after its content.")
+
+
+def _bound_name(node: ast.Name | ast.arg) -> str | None:
+    if isinstance(node, ast.arg):
+        return node.arg
+    return node.id if isinstance(node.ctx, ast.Store) else None
+
+
+def _unclear_docstring(node: ast.Module | Definition) -> Iterator[Finding]:
+    docstring = ast.get_docstring(node)
+    if not docstring:
+        return
+    line = node.body[0].lineno
+    if _NO_SUBJECT.match(docstring):
+        yield Finding(line, "Begin with a sentence that says what this is or does.")
+    if isinstance(node, ast.ClassDef):
+        for field in _fields(node):
+            if f"`{field}`:" in docstring:
+                yield Finding(line, f"Document `{field}` at the field.")
+
+
+def _fields(class_: ast.ClassDef) -> Iterator[str]:
+    """Yield the names of the declared fields, or the members of an enum."""
+    for statement in class_.body:
+        if isinstance(statement, ast.AnnAssign):
+            yield ast.unparse(statement.target)
+        elif isinstance(statement, ast.Assign):
+            yield ast.unparse(statement.targets[0])
+
+
+def _missing_docstrings(tree: ast.Module, module: str) -> Iterator[Finding]:
+    """Ruff's rule for this knows no inheritance, so it would have each class repeat the docstrings of its interface."""
+    for definition in _public(tree):
+        if not ast.get_docstring(definition):
+            yield Finding(definition.lineno, f"Say what `{definition.name}` is or does.")
+        if not isinstance(definition, ast.ClassDef):
+            continue
+        for method in _public(definition):
+            if not ast.get_docstring(method) and not _is_inherited(module, definition, method.name):
+                yield Finding(method.lineno, f"Say what `{definition.name}.{method.name}` is or does.")
+
+
+def _public(parent: ast.Module | ast.ClassDef) -> list[Definition]:
+    """Return one definition for each public name. Of overloads or a property and its setter, one needs a docstring."""
+    by_name: dict[str, Definition] = {}
+    for statement in parent.body:
+        if not isinstance(statement, Definition) or statement.name.startswith("_"):
+            continue
+        if statement.name not in by_name or ast.get_docstring(statement):
+            by_name[statement.name] = statement
+    return list(by_name.values())
+
+
+def _is_inherited(module: str, class_: ast.ClassDef, method: str) -> bool:
+    if not class_.bases:
+        return False
+    bases = getattr(importlib.import_module(module), class_.name).__mro__[1:]
+    return any(method in vars(base) for base in bases)
+
+
+def _module_name(file: Path) -> str:
+    names = [] if file.stem == "__init__" else [file.stem]
+    folder = file.resolve().parent
+    while (folder / "__init__.py").exists():
+        names.insert(0, folder.name)
+        folder = folder.parent
+    return ".".join(names)
+
+
+if __name__ == "__main__":
+    found = check_paths([Path(path) for path in sys.argv[1:] or PRODUCT])
+    sys.stdout.writelines(f"{line}\n" for line in found)
+    sys.exit(bool(found))
