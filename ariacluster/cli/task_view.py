@@ -400,7 +400,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
 def _attempt_limit(task: TaskResource) -> str | None:
     if not task.attempt:
         return None
-    has_waited = any(failure.is_unreachable for failure in task.failures) and task.status != "failed"
+    has_waited = any(failure.is_connection_failure for failure in task.failures) and task.status != "failed"
     return f"at most {task.max_attempts}" + ("; waiting for the server doesn't count" if has_waited else "")
 
 
@@ -483,7 +483,7 @@ def _attempts(task: TaskResource, width: int, now: datetime) -> list[Text]:
         return []
     lines = [Text(), Text("Errors", style="bold")]
     for failure in task.shown_failures:
-        label = "no connection" if failure.is_unreachable else f"attempt {failure.attempt}"
+        label = "no connection" if failure.is_connection_failure else f"attempt {failure.attempt}"
         head = Text.assemble("  ", ("✗", "red"), f" {label} on {plain(failure.node_name)}  ")
         body = Text(plain(failure.message))
         body.append(f" {plain(failure.detail)}" if failure.detail else "", style="dim")

@@ -91,7 +91,7 @@ class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
     detail: str = ""
 
     @property
-    def is_unreachable(self) -> bool:
+    def is_connection_failure(self) -> bool:
         """Whether the server could not be reached. The download then waits for it, which uses up no attempt."""
         return self.kind == FailureKind.UNREACHABLE
 
@@ -352,7 +352,11 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     def shown_failures(self) -> list[AttemptResource]:
         """`failures` for people. Of several failed connections in a row, only the last one is listed."""
         pairs = pairwise(self.failures)
-        earlier = [failure for failure, following in pairs if not (failure.is_unreachable and following.is_unreachable)]
+        earlier = [
+            failure
+            for failure, following in pairs
+            if not (failure.is_connection_failure and following.is_connection_failure)
+        ]
         return [*earlier, *self.failures[-1:]]
 
     @property

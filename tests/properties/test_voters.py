@@ -8,9 +8,9 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from ariacluster_node.cluster.voter_selection import (
-    REACHABLE_S,
     REPLACE_S,
     STABLE_S,
+    UNRESPONSIVE_S,
     PeerStatus,
     PromoteVoter,
     RemoveVoter,
@@ -26,7 +26,7 @@ LEADER = "e"
 
 
 def standing(name: str) -> st.SearchStrategy[PeerStatus]:
-    seconds = st.sampled_from([0.0, REACHABLE_S - 0.1, REACHABLE_S, REPLACE_S - 0.1, REPLACE_S, 1e6])
+    seconds = st.sampled_from([0.0, UNRESPONSIVE_S - 0.1, UNRESPONSIVE_S, REPLACE_S - 0.1, REPLACE_S, 1e6])
     return st.builds(
         lambda voter, member, connected, silent, steady, released, machine, booted_at: PeerStatus(
             node=name,
@@ -61,7 +61,7 @@ def clusters(draw: st.DrawFn) -> list[PeerStatus]:
 
 
 def present(s: PeerStatus) -> bool:
-    return s.connected and s.silent_for < REACHABLE_S
+    return s.connected and s.silent_for < UNRESPONSIVE_S
 
 
 def majority(nodes: Sequence[PeerStatus]) -> bool:

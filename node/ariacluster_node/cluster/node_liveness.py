@@ -119,6 +119,10 @@ class NodeStatuses:
     def view(self, node: str) -> NodeView:
         return self._view(node, self._clock.monotonic())
 
+    def is_online(self, node: str | None) -> bool:
+        """Return whether `node` is a member whose status reports arrive. This is stricter than `is_reachable`."""
+        return node in self._replica.state.members and self.view(node).online
+
     def is_reachable(self, node: str) -> bool:
         """Return whether a member is online, or only seems offline: reports don't arrive without a leader, and a new leader
         has none at first."""

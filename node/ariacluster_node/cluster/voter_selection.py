@@ -21,8 +21,8 @@ MAX_LAG_ENTRIES = 1000
 REPLACE_S = 10.0
 """Seconds of silence after which a voter is replaced; restarting a node takes less."""
 
-REACHABLE_S = 3.0
-"""Seconds of silence after which a node counts as unreachable, and as asleep if its machine sleeps."""
+UNRESPONSIVE_S = 3.0
+"""Seconds of silence after which a node counts as unresponsive, and as asleep if its machine sleeps."""
 
 FIVE_VOTERS_FROM = 5
 """Number of nodes from which five vote instead of three, so that two may fail at the same time."""
@@ -32,7 +32,7 @@ _ABSENCE: dict[MachineKind, int] = {"server": 0, "desktop": 1, "laptop": 2}
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A node as the leader sees it. The leader always counts as reachable and up to date.
+    """A node as the leader sees it. The leader always counts as responsive and up to date.
 
     `silent_for`: seconds since the last message. `steady_for`: seconds that it has been connected without a break and
     at most `MAX_LAG_ENTRIES` behind, 0.0 if it is not.
@@ -51,7 +51,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_asleep(self) -> bool:
         """Whether its silence is normal. Many machines can't announce that they go to sleep."""
-        return self.machine != "server" and self.silent_for >= REACHABLE_S
+        return self.machine != "server" and self.silent_for >= UNRESPONSIVE_S
 
     @property
     def is_eligible(self) -> bool:
@@ -105,7 +105,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     chosen = [_single_voter(nodes, leader)] if wanted == 1 else _several_voters(nodes, leader, wanted)
     # The longest silence goes first: that voter may have just failed, and the majority must not depend on it.
     surplus = sorted((v for v in voters if v not in chosen), key=lambda v: (v.connected, -v.silent_for))
-    successor = next((s for s in chosen if s.voter and _is_reachable(s, leader)), None)
+    successor = next((s for s in chosen if s.voter and _is_responsive(s, leader)), None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -133,13 +133,13 @@ def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
             case step:
                 nodes[step.node] = replace(nodes[step.node], voter=isinstance(step, PromoteVoter))
     voters = [s for s in nodes.values() if s.voter]
-    return 2 * sum(v.node != node and _is_reachable(v, leader) for v in voters) <= len(voters)
+    return 2 * sum(v.node != node and _is_responsive(v, leader) for v in voters) <= len(voters)
 
 
 def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
     """Return how many nodes should vote. Voters that have crashed still count, as long as the others outnumber them."""
-    present = sum(s.is_eligible and _is_reachable(s, leader) for s in nodes)
-    crashed = sum(s.is_eligible and s.voter and not _is_reachable(s, leader) for s in nodes)
+    present = sum(s.is_eligible and _is_responsive(s, leader) for s in nodes)
+    crashed = sum(s.is_eligible and s.voter and not _is_responsive(s, leader) for s in nodes)
     return voter_count(present + min(crashed, present - 1))
 
 
@@ -150,7 +150,7 @@ def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
         stays = (not s.member, not s.is_eligible, _ABSENCE[s.machine], s.booted_at)
         return (*stays, s.node != leader, not s.voter)
 
-    voters = [s for s in nodes if s.node == leader or (s.voter and _is_reachable(s, leader))]
+    voters = [s for s in nodes if s.node == leader or (s.voter and _is_responsive(s, leader))]
     learners = _ready_learners(nodes, leader, is_urgent=not any(v.is_eligible for v in voters))
     return min(voters + learners, key=rank)
 
@@ -160,7 +160,7 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
     has_surplus = sum(s.voter for s in nodes) > wanted
 
     def rank(s: PeerStatus) -> tuple[int, ...]:
-        absence = (s.silent_for >= REPLACE_S, has_surplus and not _is_reachable(s, leader), _ABSENCE[s.machine])
+        absence = (s.silent_for >= REPLACE_S, has_surplus and not _is_responsive(s, leader), _ABSENCE[s.machine])
         return (*absence, not s.voter, s.node != leader)
 
     voters = [s for s in nodes if s.voter and s.is_eligible]
@@ -172,7 +172,7 @@ def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> 
 
 def _ready_learners(nodes: Collection[PeerStatus], leader: str, *, is_urgent: bool) -> list[PeerStatus]:
     """Return the learners that may be promoted: the stable ones, or any if there is none and it is urgent."""
-    learners = [s for s in nodes if s.is_eligible and not s.voter and _is_reachable(s, leader)]
+    learners = [s for s in nodes if s.is_eligible and not s.voter and _is_responsive(s, leader)]
     return [s for s in learners if s.steady_for >= STABLE_S] or (learners if is_urgent else [])
 
 
@@ -181,16 +181,17 @@ def _removal_reason(voter: PeerStatus, wanted: int) -> str:
         return "it is not a member of the cluster"
     if voter.vote_released:
         return "it has given up its vote"
-    if voter.silent_for >= REACHABLE_S:
+    if voter.silent_for >= UNRESPONSIVE_S:
         return f"it has been silent for {voter.silent_for:.0f} s"
     return "one voter is enough" if wanted == 1 else f"{wanted} voters are enough"
 
 
 def _leaves_majority(gone: PeerStatus, voters: Collection[PeerStatus], leader: str) -> bool:
-    """Return whether the other voters would have a reachable majority without `gone`."""
+    """Return whether the other voters would have a responsive majority without `gone`."""
     remaining = [v for v in voters if v.node != gone.node]
-    return 2 * sum(_is_reachable(v, leader) for v in remaining) > len(remaining)
+    return 2 * sum(_is_responsive(v, leader) for v in remaining) > len(remaining)
 
 
-def _is_reachable(v: PeerStatus, leader: str) -> bool:
-    return v.node == leader or (v.connected and v.silent_for < REACHABLE_S)
+def _is_responsive(v: PeerStatus, leader: str) -> bool:
+    """Return whether the node is the leader, or is connected to the leader and has recently sent it a Raft message."""
+    return v.node == leader or (v.connected and v.silent_for < UNRESPONSIVE_S)

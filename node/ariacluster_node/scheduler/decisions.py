@@ -304,7 +304,7 @@ class _Decision:
                     choice.node,
                     message("placement.moved", choice=choice.reason, reason=why),
                     connections=task.connections,
-                    transfer=self._reachable(task.data_node),
+                    transfer=self._can_hand_off(task.data_node),
                     only_if_idle=idle,
                 )
 
@@ -378,7 +378,7 @@ class _Decision:
         self._record(choice.node, task)
         for origin in origins:
             self._opened[origin] = self._opened.get(origin, 0) + (connections or wanted_connections(task.spec))
-        transfer = task.data_node != choice.node and self._reachable(task.data_node)
+        transfer = task.data_node != choice.node and self._can_hand_off(task.data_node)
         return Assign(task.id, task.attempt + 1, choice.node, choice.reason, connections=connections, transfer=transfer)
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
@@ -504,7 +504,8 @@ class _Decision:
         view = self._views.get(node) if node else None
         return view is not None and not view.online and node not in self._lost
 
-    def _reachable(self, node: str | None) -> bool:
+    def _can_hand_off(self, node: str | None) -> bool:
+        """Return whether `node` can send its partial download to another node: it is online and not lost."""
         view = self._views.get(node) if node else None
         return view is not None and view.online and node not in self._lost
 

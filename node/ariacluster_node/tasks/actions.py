@@ -118,7 +118,7 @@ class TaskActions:
                 target.id,
                 message("placement.by_user", node=target.name),
                 connections=self._connections(task),
-                transfer=self._reachable(task.data_node),
+                transfer=self._node_status.is_online(task.data_node),
             )
             try:
                 await self._replica.change(command)
@@ -189,7 +189,7 @@ class TaskActions:
             sentences.append(f"Its {files} stay at {', '.join(places)}")  # A period would be copied with the path.
         bound = "" if task.result else "up to "
         for node in (folders[folder].node_for(task) for folder in sizes if folder in folders):
-            when = "" if self._reachable(node.id) else " as soon as it is back"
+            when = "" if self._node_status.is_online(node.id) else " as soon as it is back"
             sentences.append(f"{node.name} deletes its files ({bound}{format_size(sizes[node.folder])}){when}.")
         return " ".join(sentences)
 
@@ -288,9 +288,6 @@ class TaskActions:
         state = self._replica.state
         granted = allowed_connections(task.spec, state.settings, state.connections_to)
         return 1 if granted is None else granted
-
-    def _reachable(self, node: str | None) -> bool:
-        return node in self._replica.state.members and self._node_status.view(node).online
 
     def _candidates(self) -> list[placement.Candidate]:
         return decisions.candidates(self._replica.state, self._node_status.views())

@@ -3,9 +3,9 @@
 import pytest
 
 from ariacluster_node.cluster.voter_selection import (
-    REACHABLE_S,
     REPLACE_S,
     STABLE_S,
+    UNRESPONSIVE_S,
     PeerStatus,
     PromoteVoter,
     RemoveVoter,
@@ -29,7 +29,7 @@ def node(name: str, what: str = "") -> PeerStatus:
         voter="voter" in words,
         member="gone" not in words,
         connected=not away,
-        silent_for=REPLACE_S if "silent" in words else REACHABLE_S if away else 0.1,
+        silent_for=REPLACE_S if "silent" in words else UNRESPONSIVE_S if away else 0.1,
         steady_for=0.0 if away else STABLE_S - 0.1 if "new" in words else STABLE_S,
         vote_released="resigned" in words,
         machine="laptop" if "laptop" in words else "desktop" if "desktop" in words else "server",

@@ -162,7 +162,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "group": _group_row(task),
         "failures": [
             {
-                "attempt": None if failure.is_unreachable else failure.attempt,
+                "attempt": None if failure.is_connection_failure else failure.attempt,
                 "node": failure.node_name,
                 "at": round(failure.at.timestamp()),
                 "text": message_or_text(failure.message_code, failure.message_values, failure.message),
