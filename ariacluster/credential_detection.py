@@ -12,7 +12,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import decoded, has_token, lower, split
 
 Change = Callable[[str], str]

@@ -24,7 +24,7 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState, Trouble
 from ariacluster.messages import to_text
-from ariacluster.protocol.resources import NodeResource, StatusResource
+from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
 
 FILES_MISSING = "with files missing"
 

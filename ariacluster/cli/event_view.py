@@ -6,7 +6,7 @@ from ariacluster.cli.safe_text import plain, truncate
 from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
 )
-from ariacluster.protocol.resources import HistoryEntry
+from ariacluster.protocol.cluster_resources import HistoryEntry
 
 EVENT_ICONS = {
     "task_completed": ("✓", "green"),

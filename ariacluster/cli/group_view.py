@@ -11,7 +11,7 @@ from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import TASK_ICONS, Icon
 from ariacluster.domain.path_patterns import exclude_options
 from ariacluster.protocol.groups import Changes, GroupPreview, TreeEntry
-from ariacluster.protocol.resources import SkippedResource, TaskFileResource
+from ariacluster.protocol.task_resources import SkippedResource, TaskFileResource
 from ariacluster.units import format_count, format_size, plural
 
 MISSING_ICON = Icon("!", "yellow")

@@ -34,7 +34,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 SMOOTHING = 0.25
 """Weight of the newest speed in the average used for the time left: single values fluctuate too much."""

@@ -27,8 +27,9 @@ from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Ce
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream, check_refusal
 from ariacluster.messages import to_text
+from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, StatusResource
 from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
-from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 HISTORY_LENGTH = 300
 """Seconds of speed history: more than a terminal is wide."""

@@ -28,7 +28,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NoQuorum, TaskNotFound
 from ariacluster.domain.task import ATTENTION, FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.units import plural
 
 T = TypeVar("T")

@@ -14,8 +14,9 @@ from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.messages import to_text
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import SERVER_WAITS, NodeResource, TaskResource
+from ariacluster.protocol.task_resources import SERVER_WAITS, TaskResource
 
 POLL_INTERVAL_S = 0.5
 """Seconds between two requests."""

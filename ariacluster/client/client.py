@@ -15,6 +15,17 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
+from ariacluster.protocol.cluster_resources import (
+    ClientSetupResource,
+    ClusterResource,
+    HistoryEntry,
+    InvitationResource,
+    NodeResource,
+    RecoveryResource,
+    SpeedHistoryResource,
+    StatisticsResource,
+    StatusResource,
+)
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
 from ariacluster.protocol.joining import JoinBody, JoinResource
 from ariacluster.protocol.lock import (
@@ -51,20 +62,11 @@ from ariacluster.protocol.requests import (
     TransferRequest,
     TrustRequest,
 )
-from ariacluster.protocol.resources import (
+from ariacluster.protocol.task_resources import (
     BatchResult,
     BulkResult,
-    ClientSetupResource,
-    ClusterResource,
-    HistoryEntry,
-    InvitationResource,
     LiveResource,
-    NodeResource,
-    RecoveryResource,
     ShareResource,
-    SpeedHistoryResource,
-    StatisticsResource,
-    StatusResource,
     TaskFilesResource,
     TaskResource,
 )

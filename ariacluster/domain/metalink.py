@@ -13,7 +13,7 @@ from xml.parsers import expat
 
 from ariacluster.domain.checksums import DIGESTS
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.domain.task_validation import SCHEMES
 from ariacluster.domain.torrent import MAX_PATH_CHARS
 from ariacluster.messages import message

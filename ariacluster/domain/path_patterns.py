@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import REST, Skipped, SkippedEntry
-from ariacluster.domain.task import GroupSpec, Selection
+from ariacluster.domain.task_spec import GroupSpec, Selection
 
 MAX_CHARS = 16_000
 """Limit of all patterns together, because they are stored in one task."""

@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.protocol.resources import HistoryEntry, NamedId, StatusResource, TaskResource
+from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId, StatusResource
+from ariacluster.protocol.task_resources import TaskResource
 
 TOPICS = ("summary", "nodes", "tasks", "history")
 """Values of the query parameter `topics`; default: all."""

@@ -7,7 +7,7 @@ import msgspec
 
 from ariacluster.messages import Values
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import SkippedResource, TaskResource
+from ariacluster.protocol.task_resources import SkippedResource, TaskResource
 
 LISTING_TIMEOUT_S = 600.0
 """A node gives up a listing after this time, so clients must wait longer than for other requests."""

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.protocol.resources import NamedId
+from ariacluster.protocol.cluster_resources import NamedId
 
 Scope = Literal["downloads", "admin"]
 """`downloads`: tasks, files, events, metrics and aria2's RPC. `admin`: also settings, nodes, tokens and the cluster."""

@@ -4,7 +4,7 @@ import msgspec
 
 from ariacluster.domain.member import STAY
 from ariacluster.messages import message
-from ariacluster.protocol.resources import NamedId, OnlyCopiesResource, RecoveryResource
+from ariacluster.protocol.cluster_resources import NamedId, OnlyCopiesResource, RecoveryResource
 from ariacluster.units import format_size
 
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from ariacluster.domain.settings import DAY_S, MAX_SLOTS, SETTINGS, Setting
-from ariacluster.domain.task import DEFAULT_PRIORITY, Copies
+from ariacluster.domain.task_spec import DEFAULT_PRIORITY, Copies
 
 MIN_SHARE_LIFETIME_S, DEFAULT_SHARE_LIFETIME_S, MAX_SHARE_LIFETIME_S = 60, DAY_S, 366 * DAY_S
 

@@ -24,7 +24,7 @@ from ariacluster.domain.settings import (
     settings_hash,
 )
 from ariacluster.domain.speed_limit import minutes_to_next_change, parse_hours, settings_at
-from ariacluster.domain.task import TaskSpec, spec_size
+from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import find_zone, minutes_later, week_minute
 from ariacluster_node.events.history_query import parse_kind

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from playwright.async_api import Browser, expect
 
-from ariacluster.protocol.resources import LiveNode, LiveResource
+from ariacluster.protocol.task_resources import LiveNode, LiveResource
 from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.browser import Theme, chromium, visiting
 from tests.support.demo import webapp

@@ -4,7 +4,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, Task, TaskSpec
+from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.cluster_state import ClusterState

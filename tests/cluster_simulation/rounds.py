@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import FINAL, Priority, Task, TaskSpec, TaskState
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster_node.state.commands import (
     Cancel,
     Command,

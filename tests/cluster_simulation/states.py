@@ -4,7 +4,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster.domain.task import TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state.commands import Drain, Pause
 
 from .machine import Machine

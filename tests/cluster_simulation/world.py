@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FINAL, Task, TaskSpec, TaskState
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.cluster_state import ClusterState

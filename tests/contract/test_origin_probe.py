@@ -7,7 +7,7 @@ from typing import Protocol
 
 import pytest
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import origin_probe
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, OriginProbe, Probe

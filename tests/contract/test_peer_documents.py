@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.errors import InvalidInput, NotFound, PayloadTooLarge, Unavailable
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster_node.cluster.peer_client import PeerClient
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.peer_http import peer_client, served, trusting

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
-from ariacluster.protocol.resources import TaskFilesResource
+from ariacluster.protocol.task_resources import TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Job
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder

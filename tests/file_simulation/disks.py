@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.file_names import STAGING
-from ariacluster.domain.task import Copies
+from ariacluster.domain.task_spec import Copies
 from ariacluster_node.system.concurrency import WakeEvent
 
 from .loop import PROCESS

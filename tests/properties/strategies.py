@@ -17,16 +17,13 @@ from ariacluster.domain.task import (
     Copy,
     CopyJob,
     CopyState,
-    Document,
     FailureKind,
     FileEntry,
-    Priority,
     Result,
     Task,
-    TaskSpec,
     TaskState,
-    spec_hash,
 )
+from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

@@ -6,7 +6,8 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Submit
 from ariacluster_node.state.queue import (

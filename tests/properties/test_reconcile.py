@@ -6,7 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import ASSIGNED, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import ASSIGNED, Result, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

@@ -5,7 +5,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.decisions import decide

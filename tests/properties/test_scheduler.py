@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
-from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Result, Task, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide

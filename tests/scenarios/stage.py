@@ -12,7 +12,7 @@ from ariacluster.domain import task_validation
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import Strategy
-from ariacluster.domain.task import Priority, spec_hash
+from ariacluster.domain.task_spec import Priority, spec_hash
 from ariacluster.messages import to_text
 from ariacluster.units import format_wait
 from ariacluster_node.events.history_query import event_message

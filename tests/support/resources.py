@@ -5,13 +5,8 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.protocol.resources import (
-    HistoryEntry,
-    LocationResource,
-    NamedId,
-    NodeResource,
-    TaskResource,
-)
+from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId, NodeResource
+from ariacluster.protocol.task_resources import LocationResource, TaskResource
 
 START = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 

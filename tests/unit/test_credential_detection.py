@@ -18,7 +18,7 @@ from ariacluster.credential_detection import (
     with_links,
 )
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 
 FULL = TaskSpec(
     urls=("https://ada:p%40ss@one:8443/f?a=b@c", "http://two/f", "ftp://ada@three/f"),

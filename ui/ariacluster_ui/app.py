@@ -16,7 +16,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol.quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.join_dialog import open_join_dialog

@@ -6,7 +6,7 @@ from typing import Any
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol.resources import LiveFile
+from ariacluster.protocol.task_resources import LiveFile
 from ariacluster_ui.assets import VueComponent
 from ariacluster_ui.i18n import translate
 

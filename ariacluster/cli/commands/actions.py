@@ -43,11 +43,12 @@ from ariacluster.cli.task_selection import (
 )
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition
-from ariacluster.domain.task import ATTENTION, HERE, PRIORITIES, TRANSITIONS, TaskState
+from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
+from ariacluster.domain.task_spec import HERE, PRIORITIES
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import BulkResult, TaskResource
+from ariacluster.protocol.task_resources import BulkResult, TaskResource
 from ariacluster.units import format_count, format_size, plural
 
 TargetOption = Annotated[

@@ -47,13 +47,13 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.pasted_links import find_links, with_scheme
-from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
+from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
 from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 MAX_TASKS = 1_000
 """Per request: about a second of work for a small node, so that the progress bar moves."""

@@ -13,7 +13,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Duplicate
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 
 class OutOfReach(NamedTuple):

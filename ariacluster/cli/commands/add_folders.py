@@ -24,7 +24,7 @@ from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import cluster_lock
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
-from ariacluster.protocol.resources import ClusterResource
+from ariacluster.protocol.cluster_resources import ClusterResource
 
 
 def add_to(app: typer.Typer) -> None:

@@ -13,8 +13,8 @@ from ariacluster.cli.task_selection import find_task
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text
+from ariacluster.protocol.cluster_resources import HistoryEntry
 from ariacluster.protocol.events import Hello, History
-from ariacluster.protocol.resources import HistoryEntry
 from ariacluster.units import parse_duration
 
 DEFAULT_LIMIT = 50

@@ -32,7 +32,7 @@ from ariacluster.protocol.requests import (
     MIN_SHARE_LIFETIME_S,
     ShareRequest,
 )
-from ariacluster.protocol.resources import ShareResource, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.task_resources import ShareResource, TaskFileResource, TaskFilesResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress

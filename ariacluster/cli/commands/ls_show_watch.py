@@ -21,7 +21,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import FILE_STATES, LiveResource, TaskFileResource, TaskResource
+from ariacluster.protocol.task_resources import FILE_STATES, LiveResource, TaskFileResource, TaskResource
 
 SHOWN_FILES = 20
 """Files of a group that fit on a screen together with its details."""

@@ -17,8 +17,8 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
 from ariacluster.client.client import NodeClient
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import NodePatch
-from ariacluster.protocol.resources import NodeResource
 
 POLL_INTERVAL_S = 1.0
 """Seconds between two requests while waiting for a node to drain: nodes report once a second."""

@@ -15,7 +15,7 @@ from ariacluster.cli.task_watch import nodes_named
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
 from ariacluster.domain.member import STAY
-from ariacluster.domain.task import HERE
+from ariacluster.domain.task_spec import HERE
 from ariacluster.messages import to_text
 from ariacluster.protocol.removal import RemovalResource
 

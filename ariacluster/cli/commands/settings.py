@@ -13,9 +13,9 @@ from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.cli.task_options import node_on_this_machine
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy, setting_text
-from ariacluster.domain.task import HERE
+from ariacluster.domain.task_spec import HERE
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster.protocol.resources import NodeResource
 
 LIMITS = "origin_limits"
 DEFAULT = "default"

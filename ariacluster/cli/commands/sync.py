@@ -18,7 +18,7 @@ from ariacluster.cli.task_selection import Selection, for_each, print_json, sele
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NotEnoughSpace
 from ariacluster.protocol.groups import GroupResult, SyncRequest
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 
 
 def add_to(app: typer.Typer) -> None:

@@ -21,7 +21,7 @@ from ariacluster.client.client import MAX_IDS, NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import LocationResource, TaskResource
+from ariacluster.protocol.task_resources import LocationResource, TaskResource
 from ariacluster.units import format_count, format_progress, plural
 
 PIPE_INTERVAL_S = 10.0

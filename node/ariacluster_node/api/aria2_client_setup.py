@@ -7,8 +7,8 @@ from aiohttp import web
 from ariacluster.domain.errors import Conflict
 from ariacluster.protocol import allowed_networks
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.cluster_resources import ClientSetupResource, FolderResource, NamedId
 from ariacluster.protocol.requests import SeedingRequest
-from ariacluster.protocol.resources import ClientSetupResource, FolderResource, NamedId
 from ariacluster_node.api.request_guard import GUARD, RequestGuard
 from ariacluster_node.api.request_parsing import check_query, parse_body
 from ariacluster_node.api.responses import json_response, read_response

@@ -3,7 +3,7 @@
 from aiohttp import web
 
 from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound, NotReady, Unavailable
-from ariacluster.protocol import resources
+from ariacluster.protocol import cluster_resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.joining import JoinBody, JoinResource
@@ -22,7 +22,7 @@ routes = Routes()
     "get",
     paths.CLUSTER,
     "Get the members, the voters and the leader",
-    resources.ClusterResource,
+    cluster_resources.ClusterResource,
     local=True,
     scope="downloads",
 )
@@ -46,7 +46,7 @@ async def join(request: web.Request) -> web.Response:
     return json_response(await request.app[SERVICES].manual_join.join(body.target, body.confirm))
 
 
-@routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", resources.InvitationResource)
+@routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", cluster_resources.InvitationResource)
 async def invite(request: web.Request) -> web.Response:
     services = await write_services(request)
     return json_response(await services.join_requests.invite())
@@ -56,7 +56,7 @@ async def invite(request: web.Request) -> web.Response:
     "post",
     paths.CLUSTER_TRANSFER,
     "Transfer leadership to another voter",
-    resources.ClusterResource,
+    cluster_resources.ClusterResource,
     body=TransferRequest,
     example={"node": "nas"},
     errors=(Unavailable, NotFound, Conflict),
@@ -72,7 +72,7 @@ async def transfer(request: web.Request) -> web.Response:
     "post",
     paths.CLUSTER_MERGE,
     "Move this cluster into another one, whatever their sizes (owner or admin token only)",
-    resources.ClusterResource,
+    cluster_resources.ClusterResource,
     body=MergeRequest,
     example={"into": "4f2a"},
     errors=(NotFound, Conflict),
@@ -90,7 +90,7 @@ async def merge(request: web.Request) -> web.Response:
     "get",
     paths.CLUSTER_RECOVER,
     "Show what a recovery would keep and lose",
-    resources.RecoveryResource,
+    cluster_resources.RecoveryResource,
     errors=(NotReady,),
     local=True,
 )
@@ -102,7 +102,7 @@ async def recovery(request: web.Request) -> web.Response:
     "post",
     paths.CLUSTER_RECOVER,
     "Start a new cluster with this node's data after the majority is lost",
-    resources.ClusterResource,
+    cluster_resources.ClusterResource,
     body=RecoverRequest,
     example={"confirm": "0123456789abcdef"},
     errors=(Forbidden, Conflict),
@@ -127,7 +127,7 @@ async def recover(request: web.Request) -> web.Response:
     "post",
     paths.CLUSTER_HOME,
     "Tell a laptop whether its present network is home (only from that machine)",
-    resources.ClusterResource,
+    cluster_resources.ClusterResource,
     body=HomeRequest,
     example={"home": True},
     errors=(Forbidden, Conflict),

@@ -13,7 +13,7 @@ from aiohttp import web
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.task import Task, name_of
-from ariacluster.protocol import host_check, requests, resources
+from ariacluster.protocol import host_check, requests, task_resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import (
     file_headers,
@@ -70,7 +70,7 @@ FILE_LIMIT = Parameter("limit", "Maximum number of files on a page.", integer(1,
 FILE_STATUS = Parameter(
     "status",
     "Only files with this status. A page may then be short or empty although more follow.",
-    {"type": "string", "enum": [*resources.FILE_STATES]},
+    {"type": "string", "enum": [*task_resources.FILE_STATES]},
 )
 
 
@@ -85,7 +85,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     "get",
     paths.TASK_FILES,
     "List the files of a task, and where they are",
-    resources.TaskFilesResource,
+    task_resources.TaskFilesResource,
     parameters=(AFTER, FILE_LIMIT, FILE_STATUS),
     errors=(Unavailable,),
     scope="downloads",
@@ -93,8 +93,10 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
 async def list_files(request: web.Request) -> web.Response:
     check_query(request, "after", "limit", "status", "fresh")
     status = request.query.get("status", "")
-    if status not in ("", *resources.FILE_STATES):
-        raise InvalidInput("request.state", name=repr(status), valid=", ".join(resources.FILE_STATES), field="status")
+    if status not in ("", *task_resources.FILE_STATES):
+        raise InvalidInput(
+            "request.state", name=repr(status), valid=", ".join(task_resources.FILE_STATES), field="status"
+        )
     forwarded = is_from_member(request)
     query = FileQuery(int_param(request, AFTER), int_param(request, FILE_LIMIT), status)
     services = await read_services(request)
@@ -172,7 +174,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     "post",
     paths.TASK_COPY,
     "Copy the files of a completed task to another node, or repair those that it has",
-    resources.TaskResource,
+    task_resources.TaskResource,
     body=requests.MoveRequest,
     example={"node": "nas"},
     errors=(Conflict, Unavailable),
@@ -189,7 +191,7 @@ async def copy(request: web.Request) -> web.Response:
     "post",
     paths.TASK_SHARE,
     "Create a link to the files of a completed task",
-    resources.ShareResource,
+    task_resources.ShareResource,
     body=requests.ShareRequest,
     example={"expires_in": 86_400},
     errors=(NotFound,),
@@ -203,7 +205,7 @@ async def share(request: web.Request) -> web.Response:
         await request.app[FILES].require(task, body.file)
     token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
     url = _origin_of_link(request, task) + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
-    return json_response(resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
+    return json_response(task_resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
 
 
 @routes.operation(

@@ -3,7 +3,7 @@
 from aiohttp import web
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.protocol import resources
+from ariacluster.protocol import cluster_resources
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.request_parsing import check_query, int_param, split_commas
 from ariacluster_node.api.responses import read_response
@@ -20,7 +20,7 @@ BEFORE = Parameter("before", "Only events before the one with this number.", int
     "get",
     paths.HISTORY,
     "List past events, newest first",
-    list[resources.HistoryEntry],
+    list[cluster_resources.HistoryEntry],
     parameters=(
         Parameter("task", "Only events of this task: its id or the first characters of it.", TEXT),
         Parameter("node", "Only events of this node: its id or name.", TEXT),
@@ -47,7 +47,7 @@ async def history(request: web.Request) -> web.Response:
     "get",
     paths.STATISTICS,
     "Get the bytes per day by node, tag and uplink",
-    resources.StatisticsResource,
+    cluster_resources.StatisticsResource,
     scope="downloads",
 )
 async def statistics(request: web.Request) -> web.Response:
@@ -57,7 +57,11 @@ async def statistics(request: web.Request) -> web.Response:
 
 
 @routes.operation(
-    "get", paths.SPEEDS, "Get the speeds of the last five minutes", resources.SpeedHistoryResource, scope="downloads"
+    "get",
+    paths.SPEEDS,
+    "Get the speeds of the last five minutes",
+    cluster_resources.SpeedHistoryResource,
+    scope="downloads",
 )
 async def speeds(request: web.Request) -> web.Response:
     check_query(request, "fresh")

@@ -6,6 +6,7 @@ from aiohttp.typedefs import Handler
 from ariacluster.domain.errors import Conflict, Forbidden, NotFound, TooManyGuesses, Unauthorized
 from ariacluster.protocol import allowed_networks
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.lock import (
     AccessChangeResource,
     AccessResource,
@@ -19,7 +20,6 @@ from ariacluster.protocol.lock import (
     TokenRequest,
     TokenResource,
 )
-from ariacluster.protocol.resources import NamedId
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.peers import require_member

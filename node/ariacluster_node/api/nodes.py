@@ -4,11 +4,11 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, NotFound, Unavailable
-from ariacluster.protocol import resources
+from ariacluster.protocol import cluster_resources
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import DrainRequest, NodePatch
-from ariacluster.protocol.resources import NodeResource
 from ariacluster_node.api.authorization import principal_of
 from ariacluster_node.api.files import FILES
 from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body
@@ -38,7 +38,7 @@ NODE_LIMIT = LIMIT._replace(schema=integer(1, paths.MAX_LIMIT, paths.MAX_LIMIT))
     "get",
     paths.NODES,
     "List nodes",
-    list[resources.NodeResource],
+    list[cluster_resources.NodeResource],
     parameters=(NODE_LIMIT, CURSOR, OFFSET),
     headers=PAGED,
     alias=paths.WORKERS,
@@ -62,7 +62,7 @@ async def nodes(request: web.Request) -> web.Response:
     "get",
     paths.NODE,
     "Get a node",
-    resources.NodeResource,
+    cluster_resources.NodeResource,
     parameters=(Parameter("check_copies", "Check the disks for `only_copies`. Takes a few seconds.", FLAG),),
     alias=paths.WORKER,
     scope="downloads",
@@ -78,7 +78,7 @@ async def node(request: web.Request) -> web.Response:
     "patch",
     paths.NODE,
     "Change the slots and speed limits of a node",
-    resources.NodeResource,
+    cluster_resources.NodeResource,
     body=NodePatch,
     example={"slots": 8, "download_limit": 5_000_000},
 )
@@ -93,7 +93,7 @@ async def set_limits(request: web.Request) -> web.Response:
     "post",
     paths.NODE_DRAIN,
     "Drain a node: move its tasks to other nodes and assign no new ones",
-    resources.NodeResource,
+    cluster_resources.NodeResource,
     body=DrainRequest,
     example={"finish_within": 600},
     body_required=False,
@@ -107,7 +107,9 @@ async def drain(request: web.Request) -> web.Response:
     return json_response(services.cluster_status.node(member.id))
 
 
-@routes.operation("post", paths.NODE_UNDRAIN, "Undrain a node: assign tasks to it again", resources.NodeResource)
+@routes.operation(
+    "post", paths.NODE_UNDRAIN, "Undrain a node: assign tasks to it again", cluster_resources.NodeResource
+)
 async def undrain(request: web.Request) -> web.Response:
     services = await write_services(request)
     member = await services.node_actions.undrain(request.match_info["id"])

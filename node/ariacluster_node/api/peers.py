@@ -10,7 +10,7 @@ import structlog
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster_node.api.client_limits import abort_connection, member_of, messages, uses_peer_tls

@@ -11,8 +11,9 @@ from ariacluster.domain.errors import (
     Unavailable,
 )
 from ariacluster.domain.file_types import FILE_TYPES
-from ariacluster.domain.task import ATTENTION, INTACT, MAX_TEXT, TaskState
-from ariacluster.protocol import resources
+from ariacluster.domain.task import ATTENTION, INTACT, TaskState
+from ariacluster.domain.task_spec import MAX_TEXT
+from ariacluster.protocol import cluster_resources, task_resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
     BatchRequest,
@@ -87,7 +88,9 @@ MIN_SIZE = Parameter("min_size", "Only completed tasks with at least this many b
 EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}
 
 
-@routes.operation("get", paths.STATUS, "Get the status of the cluster", resources.StatusResource, scope="downloads")
+@routes.operation(
+    "get", paths.STATUS, "Get the status of the cluster", cluster_resources.StatusResource, scope="downloads"
+)
 async def status(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.cluster_status.status())
@@ -97,7 +100,7 @@ async def status(request: web.Request) -> web.Response:
     "post",
     paths.TASKS,
     "Add a task",
-    resources.TaskResource,
+    task_resources.TaskResource,
     status=201,
     standalone_status=202,
     body=TaskCreate,
@@ -121,7 +124,7 @@ async def submit(request: web.Request) -> web.Response:
     "post",
     paths.TASKS_BATCH,
     f"Add up to {paths.MAX_BATCH:,} tasks",
-    resources.BatchResult,
+    task_resources.BatchResult,
     body=BatchRequest,
     example={"tasks": [EXAMPLE_TASK, {"url": "https://example.com/other.iso"}]},
     parameters=(KEY,),
@@ -137,7 +140,7 @@ async def batch(request: web.Request) -> web.Response:
     "post",
     paths.TASKS_IMPORT,
     "Add tasks from a list of links or an aria2 input file",
-    resources.BatchResult,
+    task_resources.BatchResult,
     body=ImportRequest,
     example={"text": "https://example.com/a.iso\n  dir=iso\n", "defaults": {"priority": "low"}},
     parameters=(KEY,),
@@ -152,7 +155,7 @@ async def import_list(request: web.Request) -> web.Response:
     "post",
     paths.TASKS_BULK,
     f"Run an action ({', '.join(paths.TASK_BULK_ACTIONS)}) on all tasks that match a filter",
-    resources.BulkResult,
+    task_resources.BulkResult,
     body=BulkRequest,
     example={"action": "retry", "matching": {"status": ["failed"]}},
     scope="downloads",
@@ -169,7 +172,7 @@ async def bulk(request: web.Request) -> web.Response:
     "get",
     paths.TASKS,
     "List tasks",
-    list[resources.TaskResource],
+    list[task_resources.TaskResource],
     parameters=(
         Parameter(
             "status",
@@ -227,7 +230,7 @@ async def list_tasks(request: web.Request) -> web.Response:
     return read_response(services, page.tasks, paging_headers(request, page.total, page.cursor))
 
 
-@routes.operation("get", paths.TASK, "Get a task", resources.TaskResource, pattern=ANY_TASK, scope="downloads")
+@routes.operation("get", paths.TASK, "Get a task", task_resources.TaskResource, pattern=ANY_TASK, scope="downloads")
 async def show(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.task_actions.show(request.match_info["id"]))
@@ -237,7 +240,7 @@ async def show(request: web.Request) -> web.Response:
     "get",
     paths.TASK_LIVE,
     "Get pieces, files and servers of a running download",
-    resources.LiveResource,
+    task_resources.LiveResource,
     errors=(Unavailable,),
     scope="downloads",
 )
@@ -253,7 +256,7 @@ async def live(request: web.Request) -> web.Response:
     "patch",
     paths.TASK,
     "Change a task",
-    resources.TaskResource,
+    task_resources.TaskResource,
     body=TaskPatch,
     example={"priority": "urgent", "tags": {"place": "attic"}},
     errors=(InvalidTransition,),
@@ -287,7 +290,7 @@ async def remove(request: web.Request) -> web.Response:
     "post",
     paths.TASK_MOVE,
     "Move a task to another node, with its partial download or finished files",
-    resources.TaskResource,
+    task_resources.TaskResource,
     body=MoveRequest,
     example={"node": "nas"},
     errors=(InvalidTransition,),
@@ -306,7 +309,7 @@ async def move(request: web.Request) -> web.Response:
     "post",
     paths.TASK_RELINK,
     "Replace a task's link with another one to the same file",
-    resources.TaskResource,
+    task_resources.TaskResource,
     body=RelinkRequest,
     example={"url": "https://mirror.example.com/file.iso"},
     errors=(InvalidTransition,),
@@ -323,7 +326,7 @@ async def relink(request: web.Request) -> web.Response:
     "post",
     paths.TASK_KEEP,
     "Keep a file that was taken for an error page",
-    resources.TaskResource,
+    task_resources.TaskResource,
     errors=(InvalidTransition,),
     scope="downloads",
 )
@@ -336,7 +339,7 @@ async def keep(request: web.Request) -> web.Response:
     "post",
     paths.TASK_TRUST,
     "Retry a failed task with a new login, which other hosts may get, too",
-    resources.TaskResource,
+    task_resources.TaskResource,
     body=TrustRequest,
     example={"hosts": ["login.example.com"], "user": "ann", "password": "secret"},
     errors=(InvalidTransition,),
@@ -361,7 +364,7 @@ for action in paths.TASK_ACTIONS:
         SUMMARIES.get(action, f"{action.capitalize()} a task"),
     )
     routes.operations.append(
-        Operation("post", path, summary, resources.TaskResource, errors=(InvalidTransition,), scope="downloads")
+        Operation("post", path, summary, task_resources.TaskResource, errors=(InvalidTransition,), scope="downloads")
     )
 
 

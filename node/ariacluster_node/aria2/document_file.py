@@ -10,7 +10,7 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
 from ariacluster.domain.file_selection import padding_of, selected_numbers
 from ariacluster.domain.metalink import read_metalink, with_base_uri
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster_node.storage.interface import StagedFile
 

@@ -16,7 +16,8 @@ from urllib.parse import quote
 from ariacluster.domain import metalink, torrent
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import staging_name, to_file_name
-from ariacluster.domain.task import MAX_DOCUMENT, name_of_url
+from ariacluster.domain.task import name_of_url
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.domain.url_parser import decoded, fields, split
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job, options_of, unusable_name
 from ariacluster_node.aria2.interface import Download

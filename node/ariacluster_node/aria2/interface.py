@@ -7,8 +7,9 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Unavailable
-from ariacluster.domain.task import FailureKind, FileEntry, Listed, Result, Task, TaskSpec
-from ariacluster.protocol.resources import LivePeer
+from ariacluster.domain.task import FailureKind, FileEntry, Result, Task
+from ariacluster.domain.task_spec import Listed, TaskSpec
+from ariacluster.protocol.task_resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.storage.interface import Reserve, StagedFile

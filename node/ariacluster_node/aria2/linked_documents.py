@@ -19,7 +19,8 @@ from ariacluster.credential_detection import is_trusted, redact_tracker, with_lo
 from ariacluster.domain.checksums import for_aria2
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
-from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, FileEntry
+from ariacluster.domain.task import FileEntry
+from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.torrent import read_torrent, with_sources
 from ariacluster.domain.url_parser import fields, info_hash_of, split

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.protocol.resources import LivePeer
+from ariacluster.protocol.task_resources import LivePeer
 from ariacluster_node.aria2.interface import Detail, DetailFile, Download, Job
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute, output_path
-from ariacluster.domain.task import ClientPaths, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import ClientPaths, TaskSpec
 from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_followed, validate_folder
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState

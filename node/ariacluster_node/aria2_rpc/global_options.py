@@ -12,7 +12,7 @@ from ariacluster.credential_detection import (
     secret_fields,
 )
 from ariacluster.domain.aria2_options import DOWNLOAD, GLOBAL, OPTIONS, PROCESS, SINGLE
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES, shorten_trackers, validate_task
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.client_paths import resolve

@@ -13,7 +13,8 @@ from ariacluster.domain.aria2_options import DECIMAL, DOWNLOAD, OPTIONS
 from ariacluster.domain.checksums import for_aria2
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import METALINK_FILTERS, SELECT_FILE, parse_ranges
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, is_header, shorten_trackers
 from ariacluster.messages import to_text
 from ariacluster_node.aria2_rpc.client_paths import path_options

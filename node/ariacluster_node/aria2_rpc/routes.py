@@ -12,7 +12,7 @@ from functools import partial
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster.domain.task import MAX_TEXT
+from ariacluster.domain.task_spec import MAX_TEXT
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import act_as, end_with_lock, principal_of

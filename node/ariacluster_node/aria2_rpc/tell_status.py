@@ -21,7 +21,7 @@ from ariacluster.domain.name_conflicts import NAME_TAKEN
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, split
-from ariacluster.protocol.resources import LiveResource, LiveServer
+from ariacluster.protocol.task_resources import LiveResource, LiveServer
 from ariacluster.timing import loop_time
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.client_paths import client_dir, client_path

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, Forbidden, NoLeader, NotReady, UnknownOutcome, by_code
 from ariacluster.domain.member import Member
 from ariacluster.node_settings import Settings
-from ariacluster.protocol.resources import InvitationResource
+from ariacluster.protocol.cluster_resources import InvitationResource
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key

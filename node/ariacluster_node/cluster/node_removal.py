@@ -25,8 +25,8 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.task import FINAL, Task, name_of
 from ariacluster.messages import shorten
+from ariacluster.protocol.cluster_resources import NamedId, OnlyCopiesResource
 from ariacluster.protocol.removal import RemovalResource
-from ariacluster.protocol.resources import NamedId, OnlyCopiesResource
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses

@@ -28,12 +28,12 @@ from ariacluster.domain.errors import (
     Unavailable,
     by_code,
 )
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
 from ariacluster.protocol.error_documents import error_of
 from ariacluster.protocol.requests import TransferRequest
-from ariacluster.protocol.resources import LiveResource, TaskFilesResource
+from ariacluster.protocol.task_resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_messages import (
     MAX_LISTING,
     MAX_OVERVIEW,

@@ -4,7 +4,7 @@ A node records the reports that it receives, and the leader passes its samples o
 and a second without traffic has none.
 """
 
-from ariacluster.protocol.resources import SpeedHistoryResource
+from ariacluster.protocol.cluster_resources import SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.peer_messages import SpeedSamples
 from ariacluster_node.peers.status_report import StatusReport

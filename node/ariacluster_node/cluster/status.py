@@ -13,7 +13,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.speed_limit import current_limit, is_slow
 from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message, message_or_text, shorten, split, to_text
-from ariacluster.protocol.resources import (
+from ariacluster.protocol.cluster_resources import (
     ClusterResource,
     NamedId,
     NodeResource,

@@ -20,8 +20,8 @@ from ariacluster.client.address import bearer_header
 from ariacluster.domain.errors import Unauthorized, Unavailable
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.protocol import routes
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.lock import AccessResource
-from ariacluster.protocol.resources import NamedId
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.peers.node_info import Membership, NodeInfo
 

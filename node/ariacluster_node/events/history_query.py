@@ -7,9 +7,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.domain.settings import SETTINGS
 from ariacluster.messages import message, text_fields, texts
-from ariacluster.protocol.resources import (
-    HistoryEntry,
-)
+from ariacluster.protocol.cluster_resources import HistoryEntry
 from ariacluster.protocol.routes import DEFAULT_LIMIT
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.history import Entry

@@ -14,8 +14,9 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NotReady, Overloaded
 from ariacluster.domain.task import Task, TaskState
+from ariacluster.protocol.cluster_resources import NamedId, NodeResource
 from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Summary
-from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status import ClusterStatus

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, name_of
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState, name_of
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, Retry, WantCopy

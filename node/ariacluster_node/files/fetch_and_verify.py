@@ -18,7 +18,8 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import TAKEN_AWAY, naming_of
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, spec_hash
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
+from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR

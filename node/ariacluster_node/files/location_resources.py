@@ -8,7 +8,8 @@ from typing import Any
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import message, message_or_text, text_fields
-from ariacluster.protocol.resources import LocationResource, NamedId, TransferResource
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import LocationResource, TransferResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.leader_loop import free_space

@@ -12,7 +12,8 @@ from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
 from ariacluster.protocol import routes
-from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse

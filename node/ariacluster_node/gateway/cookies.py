@@ -13,7 +13,7 @@ from typing import NamedTuple
 from yarl import URL
 
 from ariacluster.credential_detection import LOGIN_OPTIONS, ROUTE_OPTIONS
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of
 
 MAX_COOKIES = 300

@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple, Protocol
 
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.system.concurrency import Throttle
 
 MAX_SMALL_BYTES = 4 << 20

@@ -8,7 +8,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, name_from_header
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.connections import Network

@@ -19,7 +19,8 @@ from ariacluster.domain.file_names import (
     to_file_name,
 )
 from ariacluster.domain.file_types import is_binary, is_compressed
-from ariacluster.domain.task import FailureKind, Listed, name_of_url
+from ariacluster.domain.task import FailureKind, name_of_url
+from ariacluster.domain.task_spec import Listed
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import decoded, has_token, split
 from ariacluster.messages import message

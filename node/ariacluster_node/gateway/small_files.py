@@ -21,7 +21,7 @@ from ariacluster.credential_detection import is_trusted, with_login
 from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import Listed
+from ariacluster.domain.task_spec import Listed
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster.timing import Backoff, loop_time

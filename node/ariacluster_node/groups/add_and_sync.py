@@ -15,7 +15,8 @@ from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotEnou
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, parse_address, quantization_of
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.member import UNKNOWN_FREE
-from ariacluster.domain.task import CopyJob, GroupSpec, Selection, Task, TaskSpec, TaskState, name_of, spec_hash
+from ariacluster.domain.task import CopyJob, Task, TaskState, name_of
+from ariacluster.domain.task_spec import GroupSpec, Selection, TaskSpec, spec_hash
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.messages import message, text_fields
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest

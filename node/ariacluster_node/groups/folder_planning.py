@@ -10,7 +10,8 @@ from ariacluster.credential_detection import redact_message
 from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.listing import Entry, SkippedEntry
-from ariacluster.domain.task import GroupSpec, TaskState
+from ariacluster.domain.task import TaskState
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import shorten
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S

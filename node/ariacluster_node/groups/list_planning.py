@@ -14,7 +14,8 @@ from ariacluster.domain import path_patterns, task_validation
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import DEFAULT_NAME, numbered, to_file_name
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import TaskSpec, name_of_url
+from ariacluster.domain.task import name_of_url
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster.protocol import input_file
 from ariacluster.protocol.requests import TaskCreate

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain import path_patterns
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import Entry, StoredListing
-from ariacluster.domain.task import GroupSpec
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.groups.plan import Draft
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings

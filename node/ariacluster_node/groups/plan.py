@@ -10,10 +10,11 @@ from ariacluster.credential_detection import redact_url, secret_fields
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.listing import MAX_ENTRIES, PAGE_ENTRIES, Entry, Skipped, SkippedEntry, StoredListing
-from ariacluster.domain.task import GroupSpec, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol.groups import MAX_NAMED_PATHS, MAX_NAMED_SKIPPED, Changes, Paths
 from ariacluster.protocol.requests import TaskPatch
-from ariacluster.protocol.resources import SkippedResource
+from ariacluster.protocol.task_resources import SkippedResource
 from ariacluster_node.groups.preview import Tree
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state.file_locations import NO_ROOM

@@ -11,7 +11,8 @@ import structlog
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain.errors import AriaClusterError, explain
-from ariacluster.domain.task import SYNCED_ON_SCHEDULE, Task, spec_hash, sync_delay_ms
+from ariacluster.domain.task import SYNCED_ON_SCHEDULE, Task
+from ariacluster.domain.task_spec import spec_hash, sync_delay_ms
 from ariacluster.messages import message, shorten
 from ariacluster_node.groups.add_and_sync import Groups
 from ariacluster_node.state.commands import Command, RecordSyncCheck

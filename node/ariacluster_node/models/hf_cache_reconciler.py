@@ -20,7 +20,8 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailabl
 from ariacluster.domain.file_names import split_path
 from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, numbers_of_page
-from ariacluster.domain.task import CopyState, GroupSpec, Task
+from ariacluster.domain.task import CopyState, Task
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.messages import message
 from ariacluster.node_settings import Settings
 from ariacluster_node.files.folder_reconciler import AUDITED_FILES_PER_S, AUDITED_TASKS_PER_S

@@ -11,7 +11,7 @@ import msgspec
 from ariacluster.domain.errors import ListingFailed, Overloaded
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.models.known_models import Commit, KnownModels, by_path
 from ariacluster_node.sources.hugging_face import commit_in

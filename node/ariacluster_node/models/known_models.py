@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.hub_links import HubFolder, parse_address
 from ariacluster.domain.listing import Entry, numbers_of_page
-from ariacluster.domain.task import GroupSpec, Task
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import in_turns

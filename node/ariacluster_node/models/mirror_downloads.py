@@ -20,7 +20,8 @@ from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import AriaClusterError, NotEnoughSpace, NotReady, Unavailable
 from ariacluster.domain.hub_links import SOURCE, HubFolder
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
-from ariacluster.domain.task import FINAL, GroupSpec, Priority, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, Priority, TaskSpec, spec_hash
 from ariacluster.domain.task_validation import validate_task
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.hub_links import SOURCE, with_part
 from ariacluster.domain.path_patterns import MAX_CHARS, escape, group_selector, selections_of
-from ariacluster.domain.task import GroupSpec, Selection
+from ariacluster.domain.task_spec import GroupSpec, Selection
 
 DEFAULT_QUANTIZATIONS = ("Q4_K_M", "Q4_0", "gguf")
 """The choices for the tag `latest`, as in llama.cpp. The last one matches any model."""

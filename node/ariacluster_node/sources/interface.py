@@ -5,7 +5,7 @@ from typing import Protocol
 import msgspec
 
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.namesakes import Namesakes
 

@@ -7,7 +7,8 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
-from ariacluster.domain.task import FailureKind, TaskSpec
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster_node.gateway.connections import Network

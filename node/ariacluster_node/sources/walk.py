@@ -8,7 +8,7 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.listing import MAX_ENTRIES, Entry, SkippedEntry
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, shorten
 from ariacluster_node.gateway.origin_session import Session

@@ -11,19 +11,8 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_same_route, public_options, with_links
 from ariacluster.domain.file_selection import same_selection
-from ariacluster.domain.task import (
-    FINAL,
-    NO_DATA,
-    Copy,
-    CopyJob,
-    CopyState,
-    GroupSpec,
-    Result,
-    Task,
-    TaskState,
-    spec_hash,
-    spec_size,
-)
+from ariacluster.domain.task import FINAL, NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.peers.access import accepts
 from ariacluster_node.standalone.local_changes import STOPPED, LocalChange, login_digest_of

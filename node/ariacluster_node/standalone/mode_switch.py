@@ -10,7 +10,8 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoQuorum, StartFailed, Unavailable, UnknownOutcome
-from ariacluster.domain.task import GroupSpec, Task
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import GroupSpec
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode

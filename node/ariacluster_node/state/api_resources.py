@@ -8,15 +8,11 @@ from ariacluster.domain.file_selection import file_choice
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
+from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskState, name_of
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, text_fields, to_text
-from ariacluster.protocol.resources import (
-    AttemptResource,
-    FileResource,
-    NodeResource,
-    ResultResource,
-    TaskResource,
-)
+from ariacluster.protocol.cluster_resources import NodeResource
+from ariacluster.protocol.task_resources import AttemptResource, FileResource, ResultResource, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.retry import (

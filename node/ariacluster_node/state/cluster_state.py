@@ -18,17 +18,10 @@ from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import DAY_S, ClusterSettings
-from ariacluster.domain.task import (
-    TRANSITIONS,
-    CopyState,
-    Task,
-    TaskSpec,
-    TaskState,
-    name_of,
-    spec_size,
-)
+from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskState, name_of
+from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.messages import message
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Outcome, Refusal

@@ -17,15 +17,14 @@ from ariacluster.domain.task import (
     Copy,
     CopyJob,
     CopyState,
-    Document,
     FailureKind,
     FileEntry,
     KeptFiles,
     Result,
     Task,
-    TaskSpec,
 )
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.domain.task_spec import Document, TaskSpec
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.access import Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.history import Entry

@@ -18,7 +18,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from ariacluster import credential_detection
 from ariacluster.domain.errors import InvalidInput, NotReady, Unavailable
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import validate_size
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.origin_servers import origins_of

@@ -10,7 +10,8 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import STAY, Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import HERE, Copy, CopyState, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Copy, CopyState, Task, TaskState
+from ariacluster.domain.task_spec import HERE, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"

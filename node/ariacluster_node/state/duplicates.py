@@ -4,7 +4,8 @@ import re
 from functools import lru_cache
 from hashlib import blake2b
 
-from ariacluster.domain.task import FINAL, Task, TaskSpec
+from ariacluster.domain.task import FINAL, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import PORTS, info_hash_of, lower, split
 
 _NORMAL = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]*[a-z0-9-]/[A-Za-z0-9_~/.-]*(?:\?[A-Za-z0-9_~/.=&-]*)?")

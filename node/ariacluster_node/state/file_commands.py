@@ -21,10 +21,10 @@ from ariacluster.domain.task import (
     Result,
     Seeding,
     Task,
-    TaskSpec,
     TaskState,
     name_of,
 )
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, keepers

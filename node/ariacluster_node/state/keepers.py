@@ -7,7 +7,8 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Outcome, Refusal

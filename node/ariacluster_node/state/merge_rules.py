@@ -7,7 +7,8 @@ import msgspec
 
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Seeding, SyncSchedule, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Seeding, Task, TaskState
+from ariacluster.domain.task_spec import SyncSchedule, TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

@@ -9,7 +9,7 @@ from zlib import crc32
 import msgspec
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import PORTS, split
 from ariacluster.messages import message
 from ariacluster.units import format_wait

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
-from ariacluster.domain.task import Priority, Task
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Priority
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import counts_tries
 

@@ -14,8 +14,9 @@ import msgspec
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Task, TaskSpec, TaskState
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import ClusterState, check_indexable

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from ariacluster import credential_detection
+from ariacluster.domain.aria2_options import have_same_files, start_options
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.file_selection import same_selection
-from ariacluster.domain.option_changes import have_same_files, start_options
 from ariacluster.domain.seeding import wants_seeding
 from ariacluster.domain.task import (
     DOWNLOADED,
@@ -21,16 +21,12 @@ from ariacluster.domain.task import (
     NO_DATA,
     SYNCED_ON_SCHEDULE,
     CopyState,
-    Document,
     Result,
     Seeding,
-    SyncCheck,
     Task,
-    TaskSpec,
     TaskState,
-    spec_hash,
-    spec_size,
 )
+from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, file_commands, keepers
 from ariacluster_node.state.cluster_state import ClusterState, message_about

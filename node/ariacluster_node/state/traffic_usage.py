@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.units import parse_size
 
 MAX_DAYS = 366

@@ -9,10 +9,11 @@ import msgspec
 from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import Conflict, InvalidTransition, NoQuorum, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of, spec_hash
+from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of
+from ariacluster.domain.task_spec import spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses

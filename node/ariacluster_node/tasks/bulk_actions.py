@@ -12,8 +12,8 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, 
 from ariacluster.domain.task import Task
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
-from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import DESTRUCTIVE_ACTIONS, TASK_BULK_ACTIONS
+from ariacluster.protocol.task_resources import BatchItem, BulkResult
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.scheduler.attention import RETRY_HELPS, advice_for
 from ariacluster_node.state.cluster_state import message_about

@@ -15,7 +15,8 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import CHANGED
 from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.messages import message, text_fields
-from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.status import ClusterStatus

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import is_trusted, with_links, with_login
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbers_of_page
-from ariacluster.domain.task import Listed, TaskSpec
+from ariacluster.domain.task_spec import Listed, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.tasks.uploads import Documents

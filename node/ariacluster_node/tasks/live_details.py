@@ -6,7 +6,7 @@ from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Seeding, Task, TaskState
 from ariacluster.domain.url_parser import split
-from ariacluster.protocol.resources import LiveFile, LiveNode, LiveResource, LiveServer
+from ariacluster.protocol.task_resources import LiveFile, LiveNode, LiveResource, LiveServer
 from ariacluster_node.aria2.interface import Detail, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica

@@ -14,7 +14,8 @@ import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of, is_own_name, is_this_machine
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.cluster.data_folder import Permission

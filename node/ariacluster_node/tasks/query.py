@@ -24,8 +24,8 @@ from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
 from ariacluster.domain.task import ATTENTION, DOWNLOADED, INTACT, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.cluster_state import Change, ClusterState

@@ -6,22 +6,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.task import (
-    ASSIGNED,
-    DOWNLOADED,
-    SYNCED_ON_SCHEDULE,
-    Checkpoint,
-    GroupSpec,
-    Task,
-    TaskState,
-    Trouble,
-    sync_delay_ms,
-)
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, SYNCED_ON_SCHEDULE, Checkpoint, Task, TaskState, Trouble
+from ariacluster.domain.task_spec import GroupSpec, sync_delay_ms
 from ariacluster.messages import message, text_fields
-from ariacluster.protocol.resources import (
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import (
     SERVER_WAITS,
     GroupResource,
-    NamedId,
     SkippedResource,
     SyncScheduleResource,
     TaskResource,

@@ -35,22 +35,21 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.domain.hub_links import to_content_link
-from ariacluster.domain.task import (
+from ariacluster.domain.task import Task, name_of
+from ariacluster.domain.task_spec import (
     MAX_SYNC_INTERVAL_S,
     MIN_SYNC_INTERVAL_S,
     ClientPaths,
     SyncSchedule,
-    Task,
     TaskSpec,
-    name_of,
     spec_hash,
     spec_size,
 )
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import BatchItem, BatchResult
 from ariacluster.protocol.routes import MAX_BATCH
+from ariacluster.protocol.task_resources import BatchItem, BatchResult
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.access import ANONYMOUS

@@ -17,7 +17,8 @@ from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
-from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, TaskSpec, digest_of
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, TaskSpec, digest_of
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of

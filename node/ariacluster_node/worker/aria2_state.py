@@ -9,12 +9,13 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from ariacluster.domain.aria2_options import live_options
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster.domain.file_names import staging_name
 from ariacluster.domain.member import Member
-from ariacluster.domain.option_changes import live_options
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Document, Task
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Document
 from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job

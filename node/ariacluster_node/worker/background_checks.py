@@ -9,7 +9,8 @@ from typing import NamedTuple
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import Document, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Document, TaskSpec
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore

@@ -20,11 +20,12 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import secrets_in_link, without_login
 from ariacluster.domain import aria2_options, task_validation
+from ariacluster.domain.aria2_options import live_options
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.option_changes import live_options
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, Task, TaskSpec
+from ariacluster.domain.task import Failure, FailureKind, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
 from ariacluster_node.files.running_files import next_gap, pieces_of

@@ -11,7 +11,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
 from ariacluster.domain.member import Member
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.timing import Backoff
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock

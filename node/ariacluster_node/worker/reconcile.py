@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.aria2_options import KEEP_PAGE
+from ariacluster.domain.aria2_options import KEEP_PAGE, start_options
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.name_conflicts import FILE_EXISTS
-from ariacluster.domain.option_changes import start_options
-from ariacluster.domain.task import DOWNLOADED, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import DOWNLOADED, Result, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download, FetchedDocument
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import redact_message
 from ariacluster.domain import task_validation
+from ariacluster.domain.aria2_options import start_options
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.option_changes import start_options
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
 from ariacluster.domain.task import Task
 from ariacluster.messages import message, shorten, to_text

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
-from ariacluster.protocol.resources import DayUsage, StatisticsResource, UplinkResource
+from ariacluster.protocol.cluster_resources import DayUsage, StatisticsResource, UplinkResource
 from ariacluster.time_zones import local_time
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download

@@ -13,7 +13,8 @@ import structlog
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, Task, TaskSpec
+from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.crash_isolation import AttemptRef

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Priority, TaskSpec
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.state.cluster_state import ClusterState

@@ -5,7 +5,8 @@ import secrets
 
 import msgspec
 
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 
 DIFFERENT = 64
 """The number of distinct commands. The library compresses its messages, so one command would flatter it."""

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from tests.integration.downloads.test_multi_file_downloads import files_in, make
 from tests.support import nodes
 from tests.support.processes import until

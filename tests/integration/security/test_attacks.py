@@ -23,7 +23,7 @@ from aiohttp.test_utils import TestServer
 
 from ariacluster.domain.errors import NotFound, NotReady
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Document, TaskSpec
+from ariacluster.domain.task_spec import Document, TaskSpec
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.peer_client import HttpPeerClient

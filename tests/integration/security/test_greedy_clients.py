@@ -18,7 +18,7 @@ import pytest
 import pytest_asyncio
 from yarl import URL
 
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes
 from tests.integration.downloads.test_files import fetch
 from tests.integration.security.test_attacks import MALLORY, admitted

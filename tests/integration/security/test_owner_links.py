@@ -16,7 +16,7 @@ from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.metalink import V4
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.state.commands import Submit

@@ -13,9 +13,10 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import PREFETCH_TASKS
 from ariacluster_node.state import log_codec

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.interface import Listing
 

@@ -3,7 +3,7 @@
 import asyncio
 from urllib.parse import urlsplit
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
 from ariacluster_node.gateway.origin_probe import Probe
 

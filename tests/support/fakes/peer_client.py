@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 from ariacluster.domain.errors import AriaClusterError, PayloadTooLarge, Unavailable
-from ariacluster.protocol.resources import LiveResource, TaskFilesResource
+from ariacluster.protocol.task_resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_client import FilesRef, PeerResponse
 from ariacluster_node.cluster.peer_messages import (
     MAX_REPORT,

@@ -12,8 +12,9 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.domain.task import FailureKind, FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit

@@ -13,10 +13,11 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.node_settings import Settings
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.address_check import PeerAddresses

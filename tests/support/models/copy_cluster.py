@@ -4,7 +4,8 @@ from itertools import count
 from typing import Any
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskSpec
+from ariacluster.domain.task import CopyState, FileEntry, Result, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Complete, DropCopy, Proposal, Register, ReportCopy, Submit

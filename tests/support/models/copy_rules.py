@@ -6,7 +6,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster_node.state.commands import (
     Cancel,
     CancelCopy,

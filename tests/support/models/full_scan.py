@@ -5,7 +5,8 @@ from collections import Counter
 
 from sortedcontainers import SortedDict
 
-from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskSpec, TaskState
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of

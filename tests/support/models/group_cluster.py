@@ -5,7 +5,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.listing import StoredListing
-from ariacluster.domain.task import CopyState, GroupSpec, Result, Task, TaskSpec, spec_hash
+from ariacluster.domain.task import CopyState, Result, Task
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec, spec_hash
 from ariacluster_node.state.commands import Assign, Complete, DropCopy, Edit, Submit, Sync
 from ariacluster_node.state.file_locations import keeping_folders
 from tests.support.models.copy_cluster import CopyCluster

@@ -23,10 +23,9 @@ from ariacluster.domain.task import (
     FailureKind,
     Seeding,
     Task,
-    TaskSpec,
     TaskState,
-    spec_hash,
 )
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import Change, ClusterState

@@ -8,7 +8,8 @@ import msgspec
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Document, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskState
+from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

@@ -10,7 +10,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from ariacluster.domain.task import MAX_DOCUMENT, FailureKind
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster_node.api.tasks import MAX_SUBMIT_BYTES
 from ariacluster_node.state.commands import Assign, Fail, Pause, Start, Submit
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode

@@ -11,7 +11,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Resume, Start, Submit

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Seeding, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Seeding, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2_rpc.notifications import _events_between
 from ariacluster_node.state.cluster_state import ClusterState
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.snapshot import take
 from tests.support.fakes.site import FakeSite

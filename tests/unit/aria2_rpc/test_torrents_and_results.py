@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result, TaskSpec
+from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2_rpc.gids import paired_gid
 from ariacluster_node.state import commands as c

@@ -10,10 +10,10 @@ import pytest
 
 from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
-from ariacluster.domain.task import MAX_DOCUMENT, digest_of
+from ariacluster.domain.task_spec import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.state.commands import MarkLost
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite

@@ -16,14 +16,11 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
-from ariacluster.domain.task import FailureKind, Priority, TaskSpec
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task_spec import Priority, TaskSpec
+from ariacluster.protocol.cluster_resources import ClusterResource, NodeResource, OtherClusterResource
 from ariacluster.protocol.error_documents import Problem
-from ariacluster.protocol.resources import (
-    ClusterResource,
-    NodeResource,
-    OtherClusterResource,
-    TaskResource,
-)
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import (
     Assign,

@@ -7,7 +7,8 @@ import pytest
 from ariacluster.cli.commands.verify import Verification, report_lines
 from ariacluster.cli.task_view import locations, task_details, task_table
 from ariacluster.client.client import NodeClient
-from ariacluster.protocol.resources import FileResource, LocationResource, NamedId, TaskResource, TransferResource
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import FileResource, LocationResource, TaskResource, TransferResource
 from tests.support.resources import START, completed, task
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from ariacluster.cli.commands import events
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.protocol.resources import HistoryEntry
+from ariacluster.protocol.cluster_resources import HistoryEntry
 from ariacluster_node.state.commands import Cancel, RecordIncident
 from tests.support.cli import Ran, Run, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite

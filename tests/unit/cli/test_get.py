@@ -15,7 +15,8 @@ from ariacluster.cli.commands import get_share
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
-from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource
 
 CONTENT = b"0123456789"
 

@@ -6,7 +6,8 @@ import sys
 import pytest
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FileEntry, Result, TaskSpec
+from ariacluster.domain.task import FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state.commands import Assign, Complete, MarkLost, Submit, UpdateSettings
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite

@@ -14,7 +14,8 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
-from ariacluster.protocol.resources import StatusResource, TaskResource
+from ariacluster.protocol.cluster_resources import StatusResource
+from ariacluster.protocol.task_resources import TaskResource
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import until

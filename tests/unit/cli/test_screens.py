@@ -17,8 +17,8 @@ from ariacluster.cli.tables_and_bars import sparkline
 from ariacluster.cli.task_view import SHADES, piece_map
 from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.events import Hello, History, Nodes, Summary
-from ariacluster.protocol.resources import NamedId
 from tests.support.cli import ariacluster, launch
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import happened, node, running, task

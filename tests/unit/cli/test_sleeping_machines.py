@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyState
+from ariacluster.protocol.cluster_resources import OnlyCopiesResource
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
-from ariacluster.protocol.resources import OnlyCopiesResource
 from ariacluster_node.cluster.status import OnlyCopies
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.peers.status_report import StatusReport

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from ariacluster.domain.task import Priority, TaskSpec
-from ariacluster.protocol.resources import BulkResult, LiveNode, LiveResource
+from ariacluster.domain.task_spec import Priority, TaskSpec
+from ariacluster.protocol.task_resources import BulkResult, LiveNode, LiveResource
 from ariacluster_node.aria2.interface import Detail, DetailFile
 from ariacluster_node.tasks.live_details import LiveDetails
 from tests.support.cli import Run

@@ -14,8 +14,9 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
 from ariacluster.domain.task import Result
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import NamedId, TaskResource, TransferResource
+from ariacluster.protocol.task_resources import TaskResource, TransferResource
 from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Register, Remove, Start
 from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.fakes.site import until

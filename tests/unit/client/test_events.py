@@ -13,8 +13,8 @@ from aiohttp import web
 
 from ariacluster.client import events as client_events
 from ariacluster.client.events import Disconnected, EventStream
+from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId
 from ariacluster.protocol.events import Bye, Frame, Hello, History
-from ariacluster.protocol.resources import HistoryEntry, NamedId
 from tests.support.servers.serving import port_of, served
 
 Script = Callable[[web.WebSocketResponse, web.Request], Awaitable[None]]

@@ -10,9 +10,10 @@ import pytest
 from ariacluster.domain.errors import ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, TaskSpec
+from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import join_requests as join_requests_module
 from ariacluster_node.cluster import merge_and_recovery as merge_module

@@ -17,7 +17,7 @@ from ariacluster import __version__
 from ariacluster.cli.main import main
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.node_settings import Settings
-from ariacluster.protocol.resources import NamedId
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.address_choice import Interface
 from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt

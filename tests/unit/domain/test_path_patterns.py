@@ -4,7 +4,7 @@ import random
 from fnmatch import fnmatchcase
 
 from ariacluster.domain.path_patterns import escape, extended, group_selector, matcher, selector
-from ariacluster.domain.task import GroupSpec, Selection
+from ariacluster.domain.task_spec import GroupSpec, Selection
 
 
 def test_patterns_match_like_fnmatch() -> None:

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Priority, Task, TaskSpec, TaskState
+from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Task, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 
 BY_A_PERSON = {"sync", "pause", "resume", "retry", "redeliver", "redownload", "relink", "cancel"}
 

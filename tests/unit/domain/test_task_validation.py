@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from ariacluster.domain import task_validation
 from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import Priority, TaskSpec
+from ariacluster.domain.task_spec import Priority, TaskSpec
 
 URL = "http://one.example/f"
 NOW = 1_800_000_000_000

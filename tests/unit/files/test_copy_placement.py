@@ -7,7 +7,8 @@ import pytest
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import DRAINED_AT_START
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import CopyJob, CopyState, TaskSpec, TaskState
+from ariacluster.domain.task import CopyJob, CopyState, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.files.copy_placement import SOURCE_ERROR, lacks_copies
 from ariacluster_node.state.commands import (
     Assign,

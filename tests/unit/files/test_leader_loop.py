@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, InvalidTransition
-from ariacluster.domain.task import Result, TaskSpec
+from ariacluster.domain.task import Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign, Complete, Submit
 from ariacluster_node.system.lifecycle import background_tasks

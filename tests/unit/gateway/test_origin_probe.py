@@ -9,7 +9,7 @@ import pytest
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import origin_probe, resolver
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, Probe

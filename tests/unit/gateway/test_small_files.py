@@ -12,7 +12,7 @@ import pytest
 
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import small_files
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import GatewayError

@@ -14,7 +14,7 @@ from ariacluster.domain.errors import Conflict, InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.protocol import host_check
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate

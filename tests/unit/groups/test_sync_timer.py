@@ -9,10 +9,11 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import FailureKind, GroupSpec, Result, SyncSchedule, Task, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, Result, Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, SyncSchedule, TaskSpec
 from ariacluster.protocol.groups import GroupCreate, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
-from ariacluster.protocol.resources import SyncScheduleResource
+from ariacluster.protocol.task_resources import SyncScheduleResource
 from ariacluster.units import DAY, MINUTE
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.sources.interface import Listing

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster.domain.task import TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.cluster_commands import review_hash
 from ariacluster_node.state.merge_rules import restrict_import

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TaskSpec, spec_hash
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster_node.models.provenance import genuine_repository
 from ariacluster_node.state import commands as c
 from ariacluster_node.state.state_machine import apply

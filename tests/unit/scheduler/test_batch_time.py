@@ -7,7 +7,8 @@ from statistics import mean
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Result, TaskSpec, TaskState
+from ariacluster.domain.task import Result, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState

@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Checkpoint, Copy, Priority, TaskSpec, TaskState
+from ariacluster.domain.task import Checkpoint, Copy, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download

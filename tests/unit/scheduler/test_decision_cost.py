@@ -7,7 +7,8 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.decisions import decide

@@ -8,7 +8,8 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
-from ariacluster.domain.task import FailureKind, Priority, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.peers.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, candidates, decide

@@ -7,7 +7,8 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
-from ariacluster.domain.task import Copy, CopyJob, Failure, FailureKind, GroupSpec, Task, TaskSpec
+from ariacluster.domain.task import Copy, CopyJob, Failure, FailureKind, Task
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.placement import (

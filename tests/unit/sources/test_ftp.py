@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ariacluster.domain.errors import ListingFailed
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import walk

@@ -9,7 +9,8 @@ from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed
 from ariacluster.domain.hub_links import DEFAULT_HUB, HubFolder, parse_address, quantization_of
 from ariacluster.domain.listing import Entry
-from ariacluster.domain.task import GroupSpec, Listed, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import GroupSpec, Listed, TaskSpec
 from ariacluster.domain.task_validation import validate_task
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.errors import status_error

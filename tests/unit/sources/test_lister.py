@@ -12,7 +12,7 @@ import pytest
 from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
 from ariacluster.domain.listing import Entry, SkippedEntry
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import folder_tree, lister, page_budget, page_requests, walk

@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import MachineKind
-from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskSpec, TaskState
+from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable
 from ariacluster_node.standalone.ownership import Reach

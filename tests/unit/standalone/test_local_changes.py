@@ -8,20 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import (
-    CopyJob,
-    CopyState,
-    Document,
-    FailureKind,
-    FileEntry,
-    Priority,
-    Result,
-    Seeding,
-    Task,
-    TaskSpec,
-    TaskState,
-    spec_hash,
-)
+from ariacluster.domain.task import CopyJob, CopyState, FailureKind, FileEntry, Result, Seeding, Task, TaskState
+from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash
 from ariacluster_node.standalone import local_changes
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.local_changes import LocalTable

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.peers.access import ANONYMOUS, Lock, Token
 from ariacluster_node.standalone.hand_over import hand_over_commands
 from ariacluster_node.standalone.journal import Journal

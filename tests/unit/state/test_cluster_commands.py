@@ -5,7 +5,7 @@ import pytest
 
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

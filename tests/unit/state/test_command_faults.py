@@ -12,7 +12,8 @@ from ariacluster import domain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task, TaskSpec, spec_hash
+from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster_node.state import cluster_state, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (

@@ -4,7 +4,8 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import MAX_FILES, FileEntry, Result, TaskSpec
+from ariacluster.domain.task import MAX_FILES, FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS
 from ariacluster_node.scheduler.placement import PREFETCH_TASKS

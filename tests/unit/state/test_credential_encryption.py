@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput, NotReady, Unavailable
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign

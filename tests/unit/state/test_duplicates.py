@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import info_hash_of
 from ariacluster_node.state.duplicates import identities, key_of, normalize_url
 

@@ -7,7 +7,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.task import MAX_FILES, CopyJob, CopyState, FileEntry, Result, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import MAX_FILES, CopyJob, CopyState, FileEntry, Result, TaskState
+from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.versions import MAX_ETAG_CHARS
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES

@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyJob, CopyState, GroupSpec, Result, Seeding, Task, TaskSpec, TaskState
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Seeding, Task, TaskState
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.state import cluster_state
 from ariacluster_node.state.cluster_state import MIN_AGE_MS, ClusterState

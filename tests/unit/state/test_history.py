@@ -5,7 +5,8 @@ import pytest
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, Result, TaskSpec
+from ariacluster.domain.task import FailureKind, Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.events.history_query import event_message, history_entry
 from ariacluster_node.state import history

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state import origin_servers
 from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS, origins_of, wanted_connections
 

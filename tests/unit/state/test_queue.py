@@ -2,7 +2,8 @@
 
 import pytest
 
-from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster_node.state.queue import (
     AGE_MS,
     MAX_DUE_PER_WALK,

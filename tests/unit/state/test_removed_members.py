@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.member import STAY, Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import CopyJob, TaskSpec, TaskState
+from ariacluster.domain.task import CopyJob, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.cluster_state import MAX_REMOVED_MEMBERS

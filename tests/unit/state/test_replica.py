@@ -20,7 +20,8 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
 )
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster.domain.task import TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES

@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, Task, TaskSpec
+from ariacluster.domain.task import Failure, FailureKind, Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.state.retry import (
     CANNOT_RESUME,

@@ -6,7 +6,8 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state import cluster_state
 from ariacluster_node.state.api_resources import task_resource

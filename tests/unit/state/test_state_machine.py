@@ -13,17 +13,15 @@ from ariacluster.domain.task import (
     Checkpoint,
     CopyJob,
     CopyState,
-    Document,
     FailureKind,
     FileEntry,
     Result,
     Task,
-    TaskSpec,
     TaskState,
-    spec_hash,
 )
+from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (

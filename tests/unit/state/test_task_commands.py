@@ -4,18 +4,8 @@ import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import (
-    Document,
-    FailureKind,
-    Priority,
-    Result,
-    Task,
-    TaskSpec,
-    TaskState,
-    name_of,
-    spec_hash,
-    spec_size,
-)
+from ariacluster.domain.task import FailureKind, Result, Task, TaskState, name_of
+from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState

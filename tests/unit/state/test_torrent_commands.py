@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from ariacluster.domain.task import Document, FileEntry, Result, Seeding, TaskSpec, TaskState, name_of, spec_hash
+from ariacluster.domain.task import FileEntry, Result, Seeding, TaskState, name_of
+from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster_node.state import commands as c
 from tests.unit.state.test_task_commands import SPEC, Life
 

@@ -5,7 +5,8 @@ import pytest
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
+from ariacluster.domain.task import FailureKind, FileEntry, Result
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.state.commands import (

@@ -7,7 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyState, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, Trouble
+from ariacluster.domain.task import Copy, CopyState, FailureKind, FileEntry, Result, Task, TaskState, Trouble
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.scheduler import attention

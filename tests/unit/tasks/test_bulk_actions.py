@@ -4,7 +4,8 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import FileEntry, Result, TaskSpec, TaskState
+from ariacluster.domain.task import FileEntry, Result, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import BulkRequest, TaskFilter
 from ariacluster_node.state.commands import Assign, Complete, Pause, Submit
 from ariacluster_node.tasks.bulk_actions import CHUNK_SIZE, MAX_REPORTED

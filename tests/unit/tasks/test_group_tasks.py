@@ -9,19 +9,12 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing
-from ariacluster.domain.task import (
-    Checkpoint,
-    CopyJob,
-    CopyState,
-    FailureKind,
-    GroupSpec,
-    Result,
-    Task,
-    TaskSpec,
-)
+from ariacluster.domain.task import Checkpoint, CopyJob, CopyState, FailureKind, Result, Task
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
+from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.requests import BulkRequest, RelinkRequest, TaskFilter, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import NamedId, TaskResource
 from ariacluster.protocol.routes import SORTS
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.aria2_rpc.gids import find_download
 from ariacluster_node.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.events.subscriptions import EventHub

@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.task import CopyJob, FileEntry, Priority, Result, TaskSpec
+from ariacluster.domain.task import CopyJob, FileEntry, Result
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.peers.status_report import Progress, StatusReport

@@ -7,7 +7,8 @@ import pytest
 
 from ariacluster.domain.errors import Duplicate, InvalidInput, Unavailable
 from ariacluster.domain.listing import PAGE_ENTRIES, Entry
-from ariacluster.domain.task import Checkpoint, Priority, Task, TaskSpec
+from ariacluster.domain.task import Checkpoint, Task
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.protocol.groups import GroupCreate, GroupResult, SyncRequest
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign, SetCheckpoint, Start

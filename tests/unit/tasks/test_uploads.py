@@ -7,7 +7,7 @@ import hashlib
 import pytest
 
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
-from ariacluster.domain.task import MAX_DOCUMENT, MAX_TEXT
+from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_TEXT
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.aria2.document_file import GZIP, file_of
 from ariacluster_node.state.commands import Assign, Remove, Start

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from ariacluster.messages import message, text_fields
-from ariacluster.protocol.resources import (
+from ariacluster.protocol.cluster_resources import NamedId
+from ariacluster.protocol.task_resources import (
     GroupResource,
     LocationResource,
-    NamedId,
     ResultResource,
     TaskResource,
     TransferResource,

@@ -11,7 +11,13 @@ from ariacluster.domain.listing import Entry
 from ariacluster.domain.path_patterns import selector
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult, Paths
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import BulkResult, GroupResource, TaskFileResource, TaskFilesResource, TaskResource
+from ariacluster.protocol.task_resources import (
+    BulkResult,
+    GroupResource,
+    TaskFileResource,
+    TaskFilesResource,
+    TaskResource,
+)
 from ariacluster_node.groups.preview import Tree
 from ariacluster_ui.actions import save_to
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks

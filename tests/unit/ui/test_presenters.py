@@ -9,8 +9,14 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message, split, to_text
+from ariacluster.protocol.cluster_resources import (
+    ClientSetupResource,
+    FolderResource,
+    HistoryEntry,
+    NamedId,
+    StatusResource,
+)
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
-from ariacluster.protocol.resources import ClientSetupResource, FolderResource, HistoryEntry, NamedId, StatusResource
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings

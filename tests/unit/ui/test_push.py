@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from ariacluster.protocol import events
-from ariacluster.protocol.resources import HistoryEntry, SpeedHistoryResource
+from ariacluster.protocol.cluster_resources import HistoryEntry, SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_ui.push import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store

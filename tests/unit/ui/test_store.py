@@ -11,8 +11,9 @@ from aiohttp import web
 
 from ariacluster.client.events import Disconnected
 from ariacluster.protocol import events, routes
+from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, LatestTasks, Store

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, Unavailable
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskPatch
-from ariacluster.protocol.resources import BatchItem, LiveFile, LiveResource, TaskResource
+from ariacluster.protocol.task_resources import BatchItem, LiveFile, LiveResource, TaskResource
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail

@@ -2,7 +2,8 @@ import asyncio
 
 import pytest
 
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.worker import background_checks

@@ -1,6 +1,7 @@
 """When the progress of a download enters the log, and when it leaves the task."""
 
-from ariacluster.domain.task import MAX_BITFIELD_BYTES, Checkpoint, TaskSpec
+from ariacluster.domain.task import MAX_BITFIELD_BYTES, Checkpoint
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.commands import Assign, Start, Submit, Withdraw
 from ariacluster_node.worker.checkpoints import FIRST_AFTER_S, Checkpoints

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from ariacluster.domain.task import ASSIGNED, Failure, FailureKind, Result, Seeding, Task, TaskSpec, TaskState
+from ariacluster.domain.task import ASSIGNED, Failure, FailureKind, Result, Seeding, Task, TaskState
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.worker.reconcile import (

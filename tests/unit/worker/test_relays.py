@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady
 from ariacluster.domain.listing import StoredListing
-from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.gateway.connections import Network
 from ariacluster_node.gateway.interface import SmallFile
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.origin_probe import Probe

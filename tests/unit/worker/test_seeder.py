@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
-from ariacluster.domain.task import Document, Result, TaskSpec, spec_hash
+from ariacluster.domain.task import Result
+from ariacluster.domain.task_spec import Document, TaskSpec, spec_hash
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.commands import Assign, Complete, Edit, StopSeeding, Submit

@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import DAY_S, ClusterSettings
-from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.protocol.resources import DayUsage
+from ariacluster.domain.task import Task
+from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.commands import RecordUsage, Register, UpdateSettings

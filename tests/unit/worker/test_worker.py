@@ -9,7 +9,8 @@ from structlog.testing import capture_logs
 from ariacluster.domain.errors import AriaClusterError, NoLeader, Unavailable
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings
-from ariacluster.domain.task import CopyState, FailureKind, FileEntry, Priority, Result, TaskSpec, TaskState
+from ariacluster.domain.task import CopyState, FailureKind, FileEntry, Result, TaskState
+from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import to_text
 from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job

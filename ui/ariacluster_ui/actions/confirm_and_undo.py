@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import BulkResult, TaskResource
+from ariacluster.protocol.task_resources import BulkResult, TaskResource
 from ariacluster.units import format_size
 from ariacluster_ui.dialog import checkbox_field, open_dialog
 from ariacluster_ui.i18n import t

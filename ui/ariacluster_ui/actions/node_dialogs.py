@@ -8,9 +8,9 @@ from nicegui import ui
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import MAX_SLOTS
+from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import NodePatch
-from ariacluster.protocol.resources import NodeResource
 from ariacluster_ui.actions.access_dialogs import require_owner
 from ariacluster_ui.dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate

@@ -3,7 +3,7 @@
 from typing import Any
 
 from ariacluster.domain.task import TRANSITIONS
-from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, TaskActions
 from ariacluster_ui.actions.pending_removals import PendingRemovals
 from ariacluster_ui.actions.save_to import ask_for_many

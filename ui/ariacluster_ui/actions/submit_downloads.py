@@ -12,13 +12,13 @@ from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.hub_links import is_file_link, quantization_of
-from ariacluster.domain.task import DEFAULT_PRIORITY
+from ariacluster.domain.task_spec import DEFAULT_PRIORITY
 from ariacluster.domain.task_validation import is_plain_file
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
-from ariacluster.protocol.resources import BatchItem
+from ariacluster.protocol.task_resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate

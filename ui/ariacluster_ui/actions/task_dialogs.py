@@ -10,13 +10,13 @@ import segno
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotEnoughSpace
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
-from ariacluster.domain.task import PRIORITIES
+from ariacluster.domain.task_spec import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
 from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import LiveResource, TaskResource
+from ariacluster.protocol.task_resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.actions.save_to import ask_for_one, keep_here

@@ -3,7 +3,7 @@
 from typing import Any
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol.resources import TaskFileResource, TaskResource
+from ariacluster.protocol.task_resources import TaskFileResource, TaskResource
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.groups import FileView, group_file_row

@@ -10,7 +10,8 @@ import msgspec
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol.resources import StatusResource, TaskResource
+from ariacluster.protocol.cluster_resources import StatusResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.actions.selected_tasks import ListActions
 from ariacluster_ui.components import TaskList
 from ariacluster_ui.i18n import t, translate

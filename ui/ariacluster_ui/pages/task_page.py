@@ -9,7 +9,7 @@ from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.protocol.resources import LiveResource, TaskResource
+from ariacluster.protocol.task_resources import LiveResource, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
 from ariacluster_ui.dialog import files_field

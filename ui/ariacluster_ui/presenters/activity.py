@@ -5,7 +5,7 @@ from typing import Any
 
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
-from ariacluster.protocol.resources import HistoryEntry
+from ariacluster.protocol.cluster_resources import HistoryEntry
 
 EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_submitted": ("plus", "plain"),

@@ -7,7 +7,7 @@ from ariacluster.domain.errors import InvalidTransition
 from ariacluster.domain.task import ATTENTION, INTACT
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import BulkResult, GroupResource, TaskResource
+from ariacluster.protocol.task_resources import BulkResult, GroupResource, TaskResource
 from ariacluster_ui.i18n import translate
 
 

@@ -6,7 +6,7 @@ from itertools import chain, repeat
 from typing import Any
 
 from ariacluster.messages import Values, message, message_or_text
-from ariacluster.protocol.resources import NodeResource, StatusResource
+from ariacluster.protocol.cluster_resources import NodeResource, StatusResource
 
 WAITING = ("pending", "queued")
 

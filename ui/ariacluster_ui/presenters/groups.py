@@ -7,7 +7,7 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.groups import Changes, GroupPreview, GroupResult
-from ariacluster.protocol.resources import FILE_STATES, TaskFileResource, TaskResource
+from ariacluster.protocol.task_resources import FILE_STATES, TaskFileResource, TaskResource
 from ariacluster.units import DAY, HOUR, exact_duration
 from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.tasks import MAX_SEARCH_CHARS, skipped_rows

@@ -10,8 +10,8 @@ from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task_validation import validate_links
 from ariacluster.protocol import input_file
 from ariacluster.protocol.error_documents import error_from
-from ariacluster.protocol.resources import BatchItem
 from ariacluster.protocol.routes import MAX_BATCH
+from ariacluster.protocol.task_resources import BatchItem
 from ariacluster_ui.i18n import t, translate
 
 MAX_LISTED = 20

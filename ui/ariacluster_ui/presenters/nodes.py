@@ -9,7 +9,8 @@ import msgspec
 from ariacluster.domain.member import host_port
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains
-from ariacluster.protocol.resources import ClientSetupResource, NamedId, NodeResource, TaskResource
+from ariacluster.protocol.cluster_resources import ClientSetupResource, NamedId, NodeResource
+from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.presenters.tasks import list_row, short_row
 
 COLORS = 8

@@ -11,7 +11,8 @@ from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import ATTENTION, INTACT, Trouble
 from ariacluster.messages import message_or_text
-from ariacluster.protocol.resources import (
+from ariacluster.protocol.routes import SORTS
+from ariacluster.protocol.task_resources import (
     LiveResource,
     LocationResource,
     SkippedResource,
@@ -19,7 +20,6 @@ from ariacluster.protocol.resources import (
     TaskResource,
     TransferResource,
 )
-from ariacluster.protocol.routes import SORTS
 from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.allowed_actions import allowed_actions, waits_for_delivery
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
