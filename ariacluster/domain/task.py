@@ -241,6 +241,11 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """Whether the files were downloaded into this folder."""
     delivered: bool = False
     surplus: bool = False
+    """Whether this is a temporary copy: it is deleted once enough other copies are proven to be intact.
+
+    A copy is temporary after a move or a delivery to another folder, or if a group runs in a folder that is not one of its
+    keepers.
+    """
     verify: bool = False
     arrived_at: int = 0
     changed_at: int = 0
@@ -250,6 +255,16 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a keeper of a group: a user has asked for the pending sync on or for this folder in particular."""
     awaits_successor: bool = False
     """For a keeper of a group: its node was removed, and the user has chosen to wait for a new one of that name."""
+
+    @property
+    def is_download_only(self) -> bool:
+        """Whether the files were downloaded here for another folder. The copy becomes `surplus` when the delivery ends."""
+        return self.original and not self.delivered
+
+    @property
+    def is_in_transit(self) -> bool:
+        """Whether this is a temporary copy that was never meant for the user, unlike the one that a move leaves behind."""
+        return self.surplus and not self.delivered
 
 
 class Seeding(IntEnum):

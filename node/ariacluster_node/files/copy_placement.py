@@ -126,7 +126,7 @@ def stored_folders(task: Task, folders: Folders) -> set[str]:
     """Return the folders that count for `copies`."""
     if task.result is None and not task.listing:
         return {member.folder for member in readers_of(task, folders)}
-    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - _passed_through(task)
+    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - _non_keepers(task)
     return {folder for folder in stored if folder in folders and not folders[folder].is_lost}
 
 
@@ -137,7 +137,7 @@ def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set
     has_source = bool(stored) or (task.listing is not None and task.delivery_due)
     if not task.spec.copies or not (has_source or may_add_up):
         return []
-    begun = damaged | _passed_through(task)
+    begun = damaged | _non_keepers(task)
     busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.folder not in begun}
     candidates = [folder for folder in folders if folder not in busy | stored and (has_source or folder in damaged)]
     if task.spec.copies == ALL:
@@ -152,8 +152,8 @@ def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set
     return candidates[: max(0, int(task.spec.copies) - len(expected))]
 
 
-def _passed_through(task: Task) -> set[str]:
-    """Return the folders that have files of a group without being its keepers."""
+def _non_keepers(task: Task) -> set[str]:
+    """Return the folders that have a temporary copy of a group (`Copy.surplus`). Empty if the task is not a group."""
     return {copy.folder for copy in task.copies if copy.surplus} if task.listing else set()
 
 
@@ -173,7 +173,7 @@ def lacks_copies(task: Task, folders: Folders) -> bool:
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
     asleep = {name for name, one in folders.items() if not one.takes_files and one.members[0].absence == "asleep"}
-    stored = stored_folders(task, folders) | _passed_through(task)
+    stored = stored_folders(task, folders) | _non_keepers(task)
     stored |= asleep & {copy.folder for copy in copies_with_files(task, folders)}
     expected = stored | asleep | _coming(task, folders)
     if task.spec.copies == ALL:

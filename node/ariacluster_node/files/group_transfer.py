@@ -111,8 +111,8 @@ class _Begun(NamedTuple):
 def head_of(group: Task, folder: str) -> Manifest:
     """Return the group's manifest in this folder, without files."""
     copy = group.copy_in(folder)
-    is_temporary = copy is None or copy.surplus
-    naming = naming_of(group, is_destination=not is_temporary, is_temporary=is_temporary)
+    is_keeper = copy is not None and not copy.surplus
+    naming = naming_of(group, is_destination=is_keeper, is_temporary=not is_keeper)
     # The link may contain a token, and other users may be able to read the manifest.
     source = short_hash([normalize_url(url).rstrip("/") for url in group.spec.urls])
     return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)
@@ -122,7 +122,7 @@ async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping
     """Delete the files of dropped entries if they were only passing through this folder. A keeper's stay, as the user's."""
     copy = group.copy_in(files.folder)
     dropped = {number: f"{group.spec.out}/{entry.path}" for number, entry in entries.items() if entry.is_dropped}
-    if not dropped or copy is None or not copy.surplus or copy.delivered:
+    if not dropped or copy is None or not copy.is_in_transit:
         return
     rows = (await files.check(group.id, Depth.SURE, numbers=dropped.keys())).files
     if numbers := [number for number, row in rows.items() if row.name == dropped[number]]:

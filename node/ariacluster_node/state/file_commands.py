@@ -393,7 +393,7 @@ def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     folders = folders_of(state.members)
     if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders):
         return task
-    copies = (_surplus(copy) if copy.original and not copy.delivered else copy for copy in task.copies)
+    copies = (_surplus(copy) if copy.is_download_only else copy for copy in task.copies)
     task = replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
     return keepers.with_heirs(task, folders) if task.listing else task
 
