@@ -29,7 +29,7 @@ from ariacluster_node.state.commands import (
     Submit,
     UpdateSettings,
 )
-from ariacluster_node.state.origin_servers import Access, origins_of, wanted_connections
+from ariacluster_node.state.origin_servers import OriginAccess, origins_of, wanted_connections
 from ariacluster_node.state.queue import overtakes
 from ariacluster_node.state.retry import counts_tries
 from ariacluster_node.state.snapshot import parts, restore, take
@@ -199,7 +199,9 @@ class Situation:
 
     def reaches(self, node: str, task: Task) -> bool:
         """Return False while the node waits for an unreachable origin, or tests it with another task."""
-        return counts_tries(task) or self.state.access_of(node, origins_of(task.spec), self.now) is not Access.NONE
+        return (
+            counts_tries(task) or self.state.access_of(node, origins_of(task.spec), self.now) is not OriginAccess.NONE
+        )
 
     def could_take(self, node: str, task: Task) -> bool:
         return (

@@ -36,7 +36,7 @@ from ariacluster_node.scheduler.placement import (
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Expire, Move, Release, StopSeeding, UseSpare
 from ariacluster_node.state.file_locations import folders_of
-from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
+from ariacluster_node.state.origin_servers import OriginAccess, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue_key, requirements_of
 from ariacluster_node.state.retry import counts_tries
 
@@ -294,7 +294,7 @@ class _Decision:
         yield from self._move(task, why, (c for c in self._nodes.values() if c.id != task.node))
 
     def _move(self, task: Task, why: str, others: Iterable[Candidate], *, idle: bool = False) -> Iterator[Move]:
-        others = (c for c in others if self._access(c.id, origins_of(task.spec)) is Access.FREE)
+        others = (c for c in others if self._access(c.id, origins_of(task.spec)) is OriginAccess.FREE)
         with self._guard(task.id):
             if not self._may_return(task.data_node) and (choice := choose(task, others, self._strategy)):
                 self._record(choice.node, task)
@@ -392,8 +392,8 @@ class _Decision:
         if (home := self._nodes.get(task.data_node or "")) and stays_on(self._state, task, home, self._now):
             nodes = [c for c in nodes if c.id == home.id]
         access = {c.id: self._access(c.id, origins) for c in nodes}
-        free = [c for c in nodes if access[c.id] is Access.FREE]
-        probes = [c for c in nodes if access[c.id] is Access.PROBE]
+        free = [c for c in nodes if access[c.id] is OriginAccess.FREE]
+        probes = [c for c in nodes if access[c.id] is OriginAccess.PROBE]
         choice = choose(task, free, self._strategy)
         if choice is None and (choice := choose(task, probes, self._strategy)):
             self._probed.update((choice.node, origin) for origin in origins)
@@ -405,10 +405,10 @@ class _Decision:
         outage = self._state.outage_of(c.id, origins)
         return outage is None or (outage.until <= self._now and all(one.node != c.id for one in task.failures))
 
-    def _access(self, node: str, origins: Origins) -> Access:
+    def _access(self, node: str, origins: Origins) -> OriginAccess:
         """Return the node's access to the origins, including probes assigned in this decision."""
         if self._probed and any((node, origin) in self._probed for origin in origins):
-            return Access.NONE
+            return OriginAccess.NONE
         return self._state.access_of(node, origins, self._now)
 
     def _record(self, node: str, task: Task) -> None:
@@ -465,7 +465,7 @@ class _Decision:
             return False
         origins = origins_of(task.spec)
         free = (one for one in self._nodes.values() if one.has_free_slot and not one.sleeps)
-        choice = choose(task, (one for one in free if self._access(one.id, origins) is Access.FREE))
+        choice = choose(task, (one for one in free if self._access(one.id, origins) is OriginAccess.FREE))
         return choice is not None and penalties(task, self._nodes[choice.node]) <= penalties(task, c)
 
     def _is_faster(self, c: Candidate, here: Candidate, task: Task) -> bool:

@@ -15,7 +15,7 @@ from ariacluster.units import format_size, format_wait
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import NO_ROOM_BESIDE_OLDER
-from ariacluster_node.state.origin_servers import Access, Hold, common_outage, hold_reason, origins_of
+from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_outage, hold_reason, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
 
@@ -343,7 +343,7 @@ def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool
     origins = origins_of(task.spec)
     outage = state.outage_of(node.id, origins)
     is_new = outage is not None and outage.consecutive_failures < FAILURES_TO_MOVE
-    return is_new and state.access_of(node.id, origins, now) is not Access.FREE
+    return is_new and state.access_of(node.id, origins, now) is not OriginAccess.FREE
 
 
 def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | None:
@@ -421,7 +421,7 @@ def _unreachable_reason(state: ClusterState, task: Task, nodes: Collection[str],
     if not state.outages or counts_tries(task):
         return ""
     origins = origins_of(task.spec)
-    if any(state.access_of(node, origins, now) is not Access.NONE for node in nodes):
+    if any(state.access_of(node, origins, now) is not OriginAccess.NONE for node in nodes):
         return ""
     # The nodes may have different causes. That of a node that can run the task comes first.
     *_, cause = max((node in nodes, one.until, one.cause) for o in origins for node, one in state.outages[o].items())

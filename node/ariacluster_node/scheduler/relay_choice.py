@@ -11,7 +11,7 @@ from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.origin_servers import Access, origins_of
+from ariacluster_node.state.origin_servers import OriginAccess, origins_of
 from ariacluster_node.state.traffic_usage import DEFAULT_UPLINK, uplink_of
 
 
@@ -37,7 +37,7 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         owner is not None
         and DEFAULT_UPLINK not in (uplink_of(owner), uplink_of(node))
         and node.may_run(task.spec.node, task.spec.tags.items())
-        and state.access_of(node.id, origins, now) is Access.FREE
+        and state.access_of(node.id, origins, now) is OriginAccess.FREE
         and not any(hold_for(state, task, origin, now) for origin in origins)
         # Parallel ranges have made an earlier attempt fail.
         and not retry.connection_options(task)

@@ -27,7 +27,7 @@ from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Outcome, Refusal
 from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.history import History, Note
-from ariacluster_node.state.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
+from ariacluster_node.state.origin_servers import Hold, OriginAccess, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
 
 MAX_REMOVED_IDS = 262_144
@@ -323,14 +323,14 @@ class ClusterState:
             if identities(task.spec).items() & wanted.items():
                 yield task
 
-    def access_of(self, node: str, origins: tuple[str, ...], now: int) -> Access:
+    def access_of(self, node: str, origins: tuple[str, ...], now: int) -> OriginAccess:
         """Return whether `node` may get a task of these origins, given which nodes can reach them."""
         if not self.outages or not all(origin in self.outages for origin in origins):
-            return Access.FREE
-        return max((self._access(node, origin, now) for origin in origins), default=Access.FREE)
+            return OriginAccess.FREE
+        return max((self._access(node, origin, now) for origin in origins), default=OriginAccess.FREE)
 
-    def _access(self, node: str, origin: str, now: int) -> Access:
-        return Access.NONE if self.probes(node, (origin,)) else access(self.outages[origin], node, now)
+    def _access(self, node: str, origin: str, now: int) -> OriginAccess:
+        return OriginAccess.NONE if self.probes(node, (origin,)) else access(self.outages[origin], node, now)
 
     def probes(self, node: str, origins: tuple[str, ...]) -> bool:
         """Return whether a task of `node` is testing one of these origins now."""

@@ -16,7 +16,7 @@ from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
 from ariacluster_node.state.duplicates import active_torrent
-from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, hash_links, origins_of
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, OriginAccess, Outage, hash_links, origins_of
 
 MAX_HOLD_MS = 24 * 3_600_000
 """Longest time that an origin can be on hold, whatever it asks for."""
@@ -203,7 +203,7 @@ def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int],
 def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
     """If the task's origins were unreachable, record that this task tests whether `node` can reach them now."""
     origins = origins_of(task.spec)
-    if state.access_of(node, origins, at) is not Access.FREE:
+    if state.access_of(node, origins, at) is not OriginAccess.FREE:
         probed = {origin: state.outages[origin].get(node, Outage(at)) for origin in origins}
         state.outages = state.outages | {
             origin: state.outages[origin] | {node: msgspec.structs.replace(own, probe=task.id)}

@@ -48,7 +48,7 @@ class Outage(msgspec.Struct, frozen=True, gc=False):
     cause: str = ""
 
 
-class Access(IntEnum):
+class OriginAccess(IntEnum):
     """Whether a node may get tasks of an origin that was unreachable."""
 
     NONE = 0
@@ -64,19 +64,19 @@ BACKOFF_RESET_MS = 3_600_000
 """After this time without a request, earlier problems of an origin are forgotten."""
 
 
-def access(outages: Mapping[str, Outage], node: str, now: int) -> Access:
+def access(outages: Mapping[str, Outage], node: str, now: int) -> OriginAccess:
     """Return the access of `node`, given the outages of one origin by node. The caller checks whether a probe is still
     running."""
     recent = {name: outage for name, outage in outages.items() if outage.until + BACKOFF_RESET_MS > now}
     if not any(outage.consecutive_failures for outage in recent.values()):
-        return Access.FREE
+        return OriginAccess.FREE
     own = recent.get(node)
     if own is None:
         failing = sum(outage.until > now for outage in recent.values() if outage.consecutive_failures)
-        return Access.PROBE if failing < NODES_TO_CONFIRM_OUTAGE else Access.NONE
+        return OriginAccess.PROBE if failing < NODES_TO_CONFIRM_OUTAGE else OriginAccess.NONE
     if not own.consecutive_failures and not own.probe:
-        return Access.FREE
-    return Access.NONE if own.consecutive_failures and own.until > now else Access.PROBE
+        return OriginAccess.FREE
+    return OriginAccess.NONE if own.consecutive_failures and own.until > now else OriginAccess.PROBE
 
 
 def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[str, ...], now: int) -> Outage | None:
