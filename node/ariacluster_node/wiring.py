@@ -173,11 +173,10 @@ class Wiring:
         self.settings = settings
         self.adapters = adapters
         self.me = me
-        self.replica = Replica(me.id, adapters.clock)
+        self.reserve = ReserveKeeper(settings.data_folder)
+        self.replica = Replica(me.id, adapters.clock, self.reserve.check_room_for_tasks)
         self.node_status = NodeStatuses(self.replica, adapters.clock)
         self.credentials = CredentialStore(adapters.cluster_key)
-        self.reserve = ReserveKeeper(settings.data_folder)
-        self.replica.check_room_for_tasks = self.reserve.check_room_for_tasks
         self.hub_choice = HubChoice(
             self.replica, self.credentials, os.environ.get("HF_ENDPOINT", ""), settings.allow_host
         )

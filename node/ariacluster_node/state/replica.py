@@ -169,7 +169,9 @@ class Replica:
     and the log goes to `committed`.
     """
 
-    def __init__(self, node_id: str, clock: Clock) -> None:
+    def __init__(
+        self, node_id: str, clock: Clock, check_room_for_tasks: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
         self.state: ClusterState = ClusterState()
         self._committed: ClusterState | None = None
         self.fallback: Fallback | None = None
@@ -191,7 +193,7 @@ class Replica:
         """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
         time becomes part of deadlines."""
         self.knows_time.set()
-        self.check_room_for_tasks: Callable[[], Awaitable[None]] | None = None
+        self._check_room_for_tasks = check_room_for_tasks
         """Raises `Unavailable` if this node's disk is too full for new tasks."""
 
     # -- StateMachine ---------------------------------------------------------------------------------------------
@@ -611,8 +613,8 @@ class Replica:
         elif not (self.knows_time.is_set() or self.standalone):
             await self.sync_for_write(timeout=timeout, fall_back=True)
         self._check_supported(commands)
-        if self.check_room_for_tasks and any(isinstance(command, Submit) for command in commands):
-            await self.check_room_for_tasks()
+        if self._check_room_for_tasks and any(isinstance(command, Submit) for command in commands):
+            await self._check_room_for_tasks()
 
     def _check_supported(self, commands: Sequence[Command]) -> None:
         """Raise an error that names the outdated members. The leader checks again; see `supports`."""
