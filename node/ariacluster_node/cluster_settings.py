@@ -33,7 +33,8 @@ from ariacluster_node.groups.hub_choice import HubChoice
 from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.replica import IS_TRUSTED, Replica
+from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.traffic_usage import parse_caps
 from ariacluster_node.system.clock import Clock
 

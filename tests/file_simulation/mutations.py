@@ -10,8 +10,8 @@ import pytest
 from ariacluster_node.files.copy_placement import plan
 from ariacluster_node.files.fetch_and_verify import CopyWork
 from ariacluster_node.files.folder_reconciler import CopyKeeper
-from ariacluster_node.state import file_commands
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage import safe_paths
 from ariacluster_node.storage.download_folder import Marker
 from ariacluster_node.storage.manifests import Manifests
@@ -46,7 +46,7 @@ MUTATIONS = {
         "add rest move arrival kill rest delete_file wait",
     ),
     "permission-to-drop": Mutation(
-        file_commands._drop_copy,
+        file_handlers._drop_copy,
         "not may_drop(task, command.folder, command.kept)",
         "False",
         "too few copies|the last copy was deleted",
@@ -118,7 +118,7 @@ MUTATIONS = {
         "add rest delete_file read rest",
     ),
     "current-reports": Mutation(
-        file_commands._report_copy,
+        file_handlers._report_copy,
         "command.expected != copy_hash(known)",
         "False",
         "a job has ended without",
@@ -126,7 +126,7 @@ MUTATIONS = {
         seed=2,
     ),
     "completed-on-arrival": Mutation(
-        file_commands.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
+        file_handlers.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
     ),
     "audit": Mutation(
         CopyKeeper._audit, "self.notice([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2

@@ -8,7 +8,8 @@ from ariacluster_node.scheduler import decisions
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.hand_over import _local_commands, _with_sync, hand_over_commands
 from ariacluster_node.standalone.mode_switch import Standalone
-from ariacluster_node.state import cluster_commands, keepers
+from ariacluster_node.state import keepers
+from ariacluster_node.state.handlers import merge_handlers
 from ariacluster_node.worker.worker import Worker
 from tests.file_simulation.mutations import Mutation
 
@@ -78,7 +79,7 @@ MUTATIONS = {
         "ss add add cut:b wait remove:b remove:b remove:b",
     ),
     "tombstones": Mutation(
-        cluster_commands._import_task,
+        merge_handlers._import_task,
         "command.imported.id in state.removed_ids",
         "False",
         "a removed task is back",

@@ -31,7 +31,7 @@ from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response, share_error_page
 from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
-from ariacluster_node.state.replica import Mode
+from ariacluster_node.state.replica_mode import Mode
 from ariacluster_node.system.concurrency import thread_slot
 
 log = structlog.get_logger()

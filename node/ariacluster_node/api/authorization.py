@@ -12,7 +12,7 @@ from ariacluster_node.api.route_declarations import scope_of
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.lock.authentication import MEMBER, OWNER, Principal
 from ariacluster_node.peers.access import Lock, accepts
-from ariacluster_node.state import replica
+from ariacluster_node.state import proposals
 
 Conditions = dict[Hashable, Callable[[Lock | None], bool]]
 """The tests that a new lock must pass for a request to continue. The keys keep a WebSocket from adding one per call."""
@@ -78,8 +78,8 @@ def has_owner_header(request: web.Request) -> bool:
 
 def act_as(request: web.Request, principal: Principal) -> None:
     """Make the following writes in this sender's name, and end the request when its credential ends."""
-    replica.CLIENT.set(_requested_by(request, principal.token_name))
-    replica.CREDENTIAL.set(principal.credential)
+    proposals.CLIENT.set(_requested_by(request, principal.token_name))
+    proposals.CREDENTIAL.set(principal.credential)
     replica.IS_TRUSTED.set(principal.is_trusted)
     if principal.scope:
         set_authorized(request, True)
@@ -98,5 +98,5 @@ def _requested_by(request: web.Request, token_name: str) -> str:
     address = (request.remote or "").removeprefix("::ffff:")
     header = request.headers.get(paths.CLIENT, "")
     client = "".join(char for char in header if char.isprintable() and char.isascii() and char not in "[]").strip()
-    sender = f"{client[: replica.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address
-    return sender[: replica.MAX_CLIENT_CHARS] + (f" [{token_name}]" if token_name else "")
+    sender = f"{client[: proposals.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address
+    return sender[: proposals.MAX_CLIENT_CHARS] + (f" [{token_name}]" if token_name else "")

@@ -16,8 +16,8 @@ from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.mutual_tls import is_signed_by
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
-from ariacluster_node.state.cluster_commands import check_admission
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Invite
+from ariacluster_node.state.handlers.member_handlers import check_admission
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 

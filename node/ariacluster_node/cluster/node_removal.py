@@ -32,12 +32,13 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status import MAX_NAMED_COPIES, ClusterStatus
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
-from ariacluster_node.state.cluster_commands import successor_of
 from ariacluster_node.state.commands import Redirect, Refusal, SetRemoving, Unregister
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
+from ariacluster_node.state.handlers.member_handlers import successor_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
-from ariacluster_node.state.replica import IS_TRUSTED, Replica
+from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent

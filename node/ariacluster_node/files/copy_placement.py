@@ -10,7 +10,6 @@ from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.cluster_state import INACTIVE
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
-from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import (
     Folders,
     copies_with_files,
@@ -22,6 +21,7 @@ from ariacluster_node.state.file_locations import (
     size_of,
     target_folders,
 )
+from ariacluster_node.state.handlers.file_handlers import needs_download
 
 MIN_FOLLOWED_BYTES = 8_000_000
 """Larger files are copied while they still download. A smaller one is there before that pays."""

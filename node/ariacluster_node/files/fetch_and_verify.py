@@ -29,7 +29,6 @@ from ariacluster_node.files.group_transfer import BeforeReport, TransferContext,
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
-from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     Folders,
@@ -40,6 +39,7 @@ from ariacluster_node.state.file_locations import (
     senders_of,
     size_of,
 )
+from ariacluster_node.state.handlers.file_handlers import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth, Findings, Proof, kept_files

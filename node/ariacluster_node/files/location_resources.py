@@ -18,7 +18,6 @@ from ariacluster_node.scheduler.placement import Candidate, drain_reason
 from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CancelCopy, WantCopy
-from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import (
     HAS_FILES,
     NO_ROOM,
@@ -28,6 +27,7 @@ from ariacluster_node.state.file_locations import (
     size_of,
     stored_bytes,
 )
+from ariacluster_node.state.handlers.file_handlers import needs_download
 
 
 class CopyResources:

@@ -40,8 +40,8 @@ from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Subm
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.duplicates import normalize_url
-from ariacluster_node.state.file_commands import request_of
 from ariacluster_node.state.file_locations import Folders, folders_of, is_wanted_in, keeping_folders, named_folders
+from ariacluster_node.state.handlers.file_handlers import request_of
 from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock

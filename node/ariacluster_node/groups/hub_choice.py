@@ -9,8 +9,8 @@ from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of, is_this_machine
 from ariacluster.protocol.host_check import KnownHosts, strip_port
 from ariacluster.protocol.routes import HUB_MIRROR
-from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.state.replica import Replica
 
 

@@ -11,7 +11,7 @@ from ariacluster.protocol.lock import Scope, SessionResource
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.access import ANONYMOUS, Lock, accepts
-from ariacluster_node.state.replica import CREDENTIAL
+from ariacluster_node.state.proposals import CREDENTIAL
 from ariacluster_node.system.clock import Clock
 
 SESSION_LIFETIME_S = 30 * DAY_S

@@ -35,9 +35,14 @@ from ariacluster_node.lock.authentication import Authenticator, digest_of
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.peers.access import Lock, Token
 from ariacluster_node.peers.passwords import create_lock, hash_password, verify_password
-from ariacluster_node.state.cluster_commands import is_only_delivered, review_hash, risky_downloads, unowned_settings
 from ariacluster_node.state.commands import SetLock
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.handlers.lock_handlers import (
+    is_only_delivered,
+    review_hash,
+    risky_downloads,
+    unowned_settings,
+)
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread

@@ -5,8 +5,8 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.hub_links import DEFAULT_HUB, SOURCE, HubFolder, normalize_hub, parse_address
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
-from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 
 
 def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> HubFolder | None:

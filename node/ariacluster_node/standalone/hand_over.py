@@ -37,7 +37,6 @@ from ariacluster_node.state.commands import (
     SetQueuePosition,
     StopSeeding,
 )
-from ariacluster_node.state.file_commands import files_hash, without_files
 from ariacluster_node.state.file_locations import (
     copies_with_files,
     folders_of,
@@ -47,6 +46,7 @@ from ariacluster_node.state.file_locations import (
     short_hash,
     target_folders,
 )
+from ariacluster_node.state.handlers.file_handlers import files_hash, without_files
 from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
 from ariacluster_node.state.state_machine import apply
 

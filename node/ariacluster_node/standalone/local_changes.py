@@ -49,13 +49,13 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     Withdraw,
 )
-from ariacluster_node.state.file_commands import MAX_SOURCES, without_files
 from ariacluster_node.state.file_locations import (
     folders_of,
     folders_with_files,
     is_delivered,
     is_wanted_in,
 )
+from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, without_files
 from ariacluster_node.state.history import History
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply

@@ -6,18 +6,18 @@ Tasks are frozen, so the versions before and after a change can be passed around
 
 import heapq
 import math
-from collections.abc import Collection, Iterable, Iterator
-from itertools import islice, takewhile
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedDict
 
 from ariacluster.credential_detection import has_same_route
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, RemovedMember
-from ariacluster.domain.settings import DAY_S, ClusterSettings
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskState, name_of
 from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.messages import message
@@ -26,6 +26,7 @@ from ariacluster_node.peers.access import Invitation, Lock
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.state.commands import Outcome, Refusal
 from ariacluster_node.state.duplicates import active_torrent, identities
+from ariacluster_node.state.finished_tasks import FinishedTasks
 from ariacluster_node.state.history import History, Note
 from ariacluster_node.state.origin_servers import Hold, OriginAccess, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
@@ -41,8 +42,6 @@ DROP_BATCH = 4096
 """Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
 `OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
 
-MIN_AGE_MS = 1000 * DAY_S
-"""A task stays this long after it has ended, so that you and your programs can see the results of a long list."""
 
 EMPTY: dict[str, str] = {}
 
@@ -93,90 +92,6 @@ class Change(NamedTuple):
 
     before: Task | None
     after: Task | None
-
-
-class FinishedTasks:
-    """An index of the completed and canceled single downloads, which finds those beyond `keep_finished` without a scan.
-
-    The methods take the time in ms, and the ids of the download folders that the members have.
-    """
-
-    def __init__(self) -> None:
-        self.count = 0
-        """Includes the tasks that can't be removed."""
-        self._unused: dict[frozenset[str], SortedList[tuple[int, str]]] = {}
-        """`_kept_until` and id of the tasks that aren't in use, by `_needed_folders`. A task loses its files without any
-        change of its own when their node leaves the cluster, and this way all such tasks are skipped in one step."""
-
-    def add(self, task: Task) -> None:
-        if not _is_counted(task):
-            return
-        self.count += 1
-        if _is_in_use(task):
-            return
-        needed = _needed_folders(task)
-        if needed not in self._unused:
-            self._unused[needed] = SortedList()
-        self._unused[needed].add((_kept_until(task), task.id))
-
-    def remove(self, task: Task) -> None:
-        if not _is_counted(task):
-            return
-        self.count -= 1
-        if _is_in_use(task):
-            return
-        needed = _needed_folders(task)
-        self._unused[needed].remove((_kept_until(task), task.id))
-        if not self._unused[needed]:
-            del self._unused[needed]
-
-    def excess(self, limit: int) -> int:
-        """Return the number of tasks beyond `limit`. A limit of 0 keeps all."""
-        return max(0, self.count - limit) if limit > 0 else 0
-
-    def expired(self, limit: int, folders: Collection[str], now: int) -> Iterator[str]:
-        """Yield the ids of the tasks to remove, the oldest first."""
-        lists = [entries for needed, entries in self._unused.items() if not _has_lost_folders(needed, folders)]
-        old_enough = takewhile(lambda entry: entry[0] < now, heapq.merge(*lists))
-        for _, task_id in islice(old_enough, self.excess(limit)):
-            yield task_id
-
-    def may_expire(self, task: Task, limit: int, folders: Collection[str], now: int) -> bool:
-        """Return whether the task may be removed, whether or not it is the oldest."""
-        if not self.excess(limit) or not _is_counted(task) or _is_in_use(task):
-            return False
-        return _kept_until(task) < now and not _has_lost_folders(_needed_folders(task), folders)
-
-
-def _is_counted(task: Task) -> bool:
-    return task.listing is None and task.state in (TaskState.COMPLETED, TaskState.CANCELED)
-
-
-def _is_in_use(task: Task) -> bool:
-    """Return whether the task seeds, asks for `copies`, has a pending transfer or check, or has lost a file."""
-    if task.seeding or task.spec.copies:
-        return True
-    if task.state is TaskState.CANCELED or task.is_dry_run:
-        return False
-    if task.delivery_due or any(copy.job or copy.surplus or copy.verify for copy in task.copies):
-        return True
-    return not task.copies or any(copy.state is not CopyState.STORED for copy in task.copies)
-
-
-def _kept_until(task: Task) -> int:
-    """Return when the task is a day old and has no valid share link, in ms since the epoch."""
-    return max(task.updated_at + MIN_AGE_MS, task.shared_until)
-
-
-def _needed_folders(task: Task) -> frozenset[str]:
-    """Return the folders with the files of a completed task. A canceled task has no files to lose."""
-    if task.state is TaskState.CANCELED:
-        return frozenset()
-    return frozenset(copy.folder for copy in task.copies)
-
-
-def _has_lost_folders(needed: frozenset[str], folders: Collection[str]) -> bool:
-    return bool(needed) and needed.isdisjoint(folders)
 
 
 class ClusterState:

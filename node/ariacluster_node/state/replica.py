@@ -1,18 +1,13 @@
 """This node's copy of the state: read it, propose changes, wait for commits."""
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextvars import ContextVar
-from enum import Enum, auto
-from typing import NamedTuple, Protocol
 
 import structlog
 
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
-    InvalidInput,
     NoLeader,
     NoQuorum,
     NotReady,
@@ -23,8 +18,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.domain.task import Task
 from ariacluster.messages import message
-from ariacluster_node.peers.access import ANONYMOUS
-from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus
+from ariacluster_node.raft.interface import Consensus, ConsensusStatus
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
@@ -40,21 +34,11 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     required_version,
 )
-from ariacluster_node.state.failure_commands import with_verdict
-from ariacluster_node.state.queue import PendingQueue
+from ariacluster_node.state.handlers.failure_handlers import with_verdict
+from ariacluster_node.state.proposals import build_proposals
+from ariacluster_node.state.replica_mode import ALLOWED, Fallback, Mode
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
-
-MAX_CLIENT_CHARS = 64
-
-CLIENT: ContextVar[str] = ContextVar("requested_by", default="")
-"""Who sent the API request, in at most `MAX_CLIENT_CHARS` characters and a token's name. Empty in background tasks."""
-
-CREDENTIAL: ContextVar[bytes | None] = ContextVar("credential", default=None)
-"""The credential of the API request; see `Proposal`."""
-
-IS_TRUSTED: ContextVar[bool] = ContextVar("is_trusted", default=True)
-"""Whether the API request comes from an owner or `admin`; see `Principal.is_trusted`. True in background tasks."""
 
 log = structlog.get_logger()
 
@@ -77,14 +61,6 @@ QUORUM_TIMEOUT = 1.0
 RETRY_DELAY_S = 0.1
 """Seconds between retries while there is no leader."""
 
-HEAD_BYTES = 512
-"""Space in a proposal for everything but its commands."""
-
-FEW_COMMANDS = 64
-"""Up to this number, commands usually fit into one proposal, so it is encoded first and measured then."""
-
-MAX_COMMANDS = 500
-"""Limit per proposal. Applying it takes about 5 ms and blocks the event loop."""
 
 CHANGE_ATTEMPTS = 10
 """Attempts to change what others change at the same time. Each fails only if another change succeeds."""
@@ -94,72 +70,6 @@ MAX_IN_FLIGHT = 8
 
 
 _ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
-
-
-class Mode(Enum):
-    """How a node's copy of the state relates to the log of its cluster."""
-
-    STARTING = auto()
-    """It has yet to catch up with a leader, or it lacks changes that the node has made alone before its restart."""
-    IMPORTING = auto()
-    """It has caught up, but lacks the tasks that the node brings from its previous cluster."""
-    IN_CLUSTER = auto()
-    """It follows the log. This includes the seconds of an election."""
-    STANDALONE = auto()
-    """There is no leader, and the node works on a copy of its own."""
-    HANDING_OVER = auto()
-    """A leader is back, and the node proposes the changes of that copy."""
-
-
-class Allowed(NamedTuple):
-    """The things that a node may do in one mode."""
-
-    decide_alone: bool
-    """Change its own tasks without the log. It refuses other changes."""
-    speak_for_cluster: bool
-    """Report that it is ready, admit a cluster, and assign tasks if it is the leader."""
-    work_on_own_tasks: bool
-    """Download, copy and delete their files. With a part of its tasks, it would delete the partial files of the others."""
-    trust_absence: bool
-    """Conclude that a task doesn't exist because the state lacks it, and delete its documents."""
-
-
-ALLOWED = {
-    Mode.STARTING: Allowed(decide_alone=False, speak_for_cluster=False, work_on_own_tasks=False, trust_absence=False),
-    Mode.IMPORTING: Allowed(decide_alone=False, speak_for_cluster=True, work_on_own_tasks=False, trust_absence=False),
-    Mode.IN_CLUSTER: Allowed(decide_alone=False, speak_for_cluster=True, work_on_own_tasks=True, trust_absence=True),
-    Mode.STANDALONE: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
-    Mode.HANDING_OVER: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
-}
-
-
-class Fallback(Protocol):
-    """Keeps a node working without a leader; see the package `standalone`."""
-
-    @property
-    def has_handed_over(self) -> bool:
-        """Whether the cluster has all changes that this node has made alone, also those of earlier runs."""
-
-    @property
-    def changes(self) -> Collection[str]:
-        """The ids of the tasks whose changes the cluster doesn't have yet."""
-
-    @property
-    def queue(self) -> PendingQueue:
-        """This node's own pending tasks, while it is standalone."""
-
-    def is_own(self, task: Task) -> bool:
-        """Return whether this node is standalone, and may change the task."""
-
-    def runs(self, task: Task) -> bool:
-        """Return whether this node is standalone, and runs the task whenever it is pending."""
-
-    def follow(self) -> None:
-        """Bring the local state up to date with the replicated one, except for its tasks."""
-
-    async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
-        """Apply the proposal to the local state and store the result. Return None if the node is not standalone any more.
-        Raises `UnknownOutcome` if the result could not be stored."""
 
 
 class Replica:
@@ -544,7 +454,8 @@ class Replica:
         await self._prepare(commands, timeout, fall_back)
         outcomes: list[Outcome] = []
         now = self._clock.now()
-        for proposal, payload in self._parts(tuple(with_verdict(self.state, command, now) for command in commands)):
+        judged = tuple(with_verdict(self.state, command, now) for command in commands)
+        for proposal, payload in build_proposals(judged, self.node_id, self._clock):
             try:
                 outcomes += await self._commit(proposal, payload, timeout, fall_back)
             except Unavailable:
@@ -562,7 +473,7 @@ class Replica:
             return []
         fall_back = self._may_fall_back(commands)
         await self._prepare(commands, timeout, fall_back)
-        parts = self._parts(tuple(commands))
+        parts = build_proposals(tuple(commands), self.node_id, self._clock)
         committed: dict[int, tuple[Outcome, ...]] = {}
         problems: list[Unavailable | UnknownOutcome] = []
         left = iter(enumerate(parts))
@@ -622,39 +533,6 @@ class Replica:
         behind = [member.name for member in self.state.members.values() if member.command_version < needed]
         if behind:
             raise UnsupportedCommand("cluster.old_nodes", nodes=behind)
-
-    def _parts(self, commands: tuple[Command, ...]) -> list[tuple[Proposal, bytes]]:
-        """Split the commands into as few proposals as possible. Raises `InvalidInput` if a command is too large."""
-        if len(commands) <= FEW_COMMANDS:
-            proposal, payload = self._part(commands)
-            if len(payload) <= MAX_PROPOSAL_BYTES:
-                return [(proposal, payload)]
-        parts: list[tuple[Proposal, bytes]] = []
-        begin, room = 0, MAX_PROPOSAL_BYTES - HEAD_BYTES
-        for place, command in enumerate(commands):
-            size = log_codec.encoded_size(command)
-            if (size > room and place > begin) or place - begin == MAX_COMMANDS:
-                parts.append(self._part(commands[begin:place]))
-                begin, room = place, MAX_PROPOSAL_BYTES - HEAD_BYTES
-            room -= size
-        parts.append(self._part(commands[begin:]))
-        if any(len(payload) > MAX_PROPOSAL_BYTES for _, payload in parts):
-            raise InvalidInput("raft.too_large", most=MAX_PROPOSAL_BYTES)
-        return parts
-
-    def _part(self, commands: tuple[Command, ...]) -> tuple[Proposal, bytes]:
-        proposal = Proposal(
-            id=secrets.token_hex(8),
-            at=self._clock.now(),
-            node=self.node_id,
-            requested_by=CLIENT.get(),
-            credential=CREDENTIAL.get(),
-            is_anonymous=CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get(),
-            is_untrusted=not IS_TRUSTED.get(),
-            commands=commands,
-            version=required_version(commands),
-        )
-        return proposal, log_codec.encode_proposal(proposal)
 
     async def _commit(self, proposal: Proposal, payload: bytes, timeout: float, fall_back: bool) -> tuple[Outcome, ...]:
         """Commit one log entry. Retries keep its id, so it is applied only once."""

@@ -1,7 +1,7 @@
 """Apply proposals to the replicated state, with the same result on every node.
 
 `apply` never raises on an invalid command and never reads a clock: it returns refusals. The handlers are in
-`task_commands`, `file_commands` and `cluster_commands`, the data in `cluster_state`, the
+`task_handlers`, `file_handlers` and `cluster_handlers`, the data in `cluster_state`, the
 events in `task_events`.
 
 A command takes effect completely or not at all. If it raises an exception, which is a bug, it is undone and refused;
@@ -14,9 +14,18 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain.task import LATEST_MS
 from ariacluster_node.peers.access import accepts
-from ariacluster_node.state import cluster_commands, failure_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
 from ariacluster_node.state.commands import AttemptCommand, Command, ImportTask, Outcome, Proposal, Refusal, Submit
+from ariacluster_node.state.handlers import (
+    cluster_handlers,
+    failure_handlers,
+    file_handlers,
+    lock_handlers,
+    member_handlers,
+    merge_handlers,
+    settings_handlers,
+    task_handlers,
+)
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
 
@@ -29,12 +38,16 @@ FAULT = Refusal("internal", "refused.bug")
 UNAUTHORIZED = Refusal("unauthorized", "auth.token_needed")
 """The outcome of a write that a node accepted before it knew of the lock, a new password or a revocation."""
 
-TASK_HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS
+TASK_HANDLERS = task_handlers.HANDLERS | file_handlers.HANDLERS
 """Handlers of the commands that need an existing task."""
 
 HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
-    Submit: task_commands.submit,
-    **cluster_commands.HANDLERS,
+    Submit: task_handlers.submit,
+    **lock_handlers.HANDLERS,
+    **member_handlers.HANDLERS,
+    **settings_handlers.HANDLERS,
+    **merge_handlers.HANDLERS,
+    **cluster_handlers.HANDLERS,
 }
 
 
@@ -85,8 +98,8 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
             state.notes.append(note)
         # A merge must have the same result in any order, and both of its tasks may have data.
         if len(state.changes) > before.changes and not isinstance(command, ImportTask):
-            failure_commands.reject_duplicate(state, *state.changes[-1], at)
-            cluster_commands.review_restarts(state, state.changes[before.changes :], at)
+            failure_handlers.reject_duplicate(state, *state.changes[-1], at)
+            lock_handlers.review_restarts(state, state.changes[before.changes :], at)
     except MemoryError:
         raise  # only this node is affected, so its state would diverge: it must stop
     except Exception as error:

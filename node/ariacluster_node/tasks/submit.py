@@ -56,8 +56,9 @@ from ariacluster_node.peers.access import ANONYMOUS
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
-from ariacluster_node.state.file_commands import MAX_SOURCES
-from ariacluster_node.state.replica import CREDENTIAL, IS_TRUSTED, MAX_IN_FLIGHT, Replica
+from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES
+from ariacluster_node.state.proposals import CREDENTIAL, IS_TRUSTED
+from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget

@@ -18,8 +18,8 @@ from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.state.commands import Command, Start
-from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.file_locations import folders_of, target_folders
+from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder

@@ -14,7 +14,7 @@ from ariacluster.messages import to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
-from ariacluster_node.state.file_commands import files_hash
+from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.disk_account import NoRoom

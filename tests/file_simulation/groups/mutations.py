@@ -3,7 +3,8 @@
 from ariacluster_node.files.fetch_and_verify import CopyWork
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
-from ariacluster_node.state import file_commands, file_locations, keepers
+from ariacluster_node.state import file_locations, keepers
+from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage.group_parts import PartPublisher
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.stored_files import StoredFiles
@@ -54,7 +55,7 @@ MUTATIONS = {
         "add rest change_file update rest",
     ),
     "edits-reported": Mutation(
-        file_commands._with_kept,
+        file_handlers._with_kept,
         "kept is None or copy.surplus",
         "True",
         "the kept files are not those of the user",

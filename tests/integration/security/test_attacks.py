@@ -578,9 +578,9 @@ async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None
 
 
 FEW_TASKS = """
-from ariacluster_node.state import task_commands
+from ariacluster_node.state.handlers import task_handlers
 from ariacluster_node.main import main
-task_commands.MAX_TASKS = 2
+task_handlers.MAX_TASKS = 2
 main()
 """
 

@@ -70,7 +70,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
     Withdraw,
 )
-from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold, hash_links
 from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_node.state import replica
+from ariacluster_node.state import proposals
 from ariacluster_node.state.commands import Assign, RecordLeader, Submit
 from ariacluster_node.state.history import Entry, Note
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
@@ -89,9 +89,9 @@ async def test_missed_entries_follow_after_snapshot(site: FakeSite, node: SiteNo
 
 
 async def test_entry_names_client(site: FakeSite, node: SiteNode) -> None:
-    token = replica.CLIENT.set("192.0.2.9")
+    token = proposals.CLIENT.set("192.0.2.9")
     await node.replica.change(Submit(A, SPEC))
-    replica.CLIENT.reset(token)
+    proposals.CLIENT.reset(token)
     await node.replica.change(Submit(B, SPEC))
     assert [entry.requested_by for entry in node.services.history.query(limit=2)] == ["", "192.0.2.9"]
 

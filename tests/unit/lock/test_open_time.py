@@ -15,8 +15,8 @@ from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import SettingsPatch, TaskCreate, TaskPatch
 from ariacluster_node.peers.passwords import create_lock
 from ariacluster_node.state import snapshot
-from ariacluster_node.state.cluster_commands import unowned_settings
 from ariacluster_node.state.commands import ImportCluster, Unregister
+from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.cli import Run

@@ -9,13 +9,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS
 from ariacluster_node.scheduler.placement import PREFETCH_TASKS
-from ariacluster_node.state import (
-    cluster_commands,
-    file_commands,
-    log_codec,
-    state_machine,
-    task_commands,
-)
+from ariacluster_node.state import log_codec, state_machine
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -28,13 +22,14 @@ from ariacluster_node.state.commands import (
     Submit,
     TaskCommand,
 )
+from ariacluster_node.state.handlers import file_handlers, task_handlers
 
 
 def test_every_command_has_a_handler_and_a_unique_tag() -> None:
     kinds = set(Command.__args__)
-    handled = [*task_commands.HANDLERS, *file_commands.HANDLERS, *state_machine.HANDLERS]
+    handled = [*task_handlers.HANDLERS, *file_handlers.HANDLERS, *state_machine.HANDLERS]
     assert (kinds, len(kinds)) == (set(handled), len(handled))
-    assert set(task_commands.HANDLERS) <= set(TaskCommand.__args__) <= kinds - set(cluster_commands.HANDLERS)
+    assert set(task_handlers.HANDLERS) <= set(TaskCommand.__args__) <= kinds - (set(state_machine.HANDLERS) - {Submit})
     assert len({msgspec.inspect.type_info(kind).tag for kind in kinds}) == len(kinds)  # type: ignore[attr-defined]
 
 

@@ -10,7 +10,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Seeding, T
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.state import cluster_state
-from ariacluster_node.state.cluster_state import MIN_AGE_MS, ClusterState
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
     Expire,
@@ -22,6 +22,7 @@ from ariacluster_node.state.commands import (
     Retry,
     UpdateSettings,
 )
+from ariacluster_node.state.finished_tasks import MIN_AGE_MS
 from ariacluster_node.state.state_machine import apply
 from tests.unit.state.test_state_machine import ANN
 

@@ -7,7 +7,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster.domain.task import CopyJob, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
-from ariacluster_node.state.file_commands import files_hash
+from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import resolve_conflict
 from tests.support.models.group_cluster import GROUP, GroupCluster, completion, edit, listed, settled, sync
 

@@ -38,7 +38,8 @@ from ariacluster_node.state.commands import (
     Register,
     Submit,
 )
-from ariacluster_node.state.replica import MAX_COMMANDS, Replica
+from ariacluster_node.state.proposals import MAX_COMMANDS
+from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeConsensus

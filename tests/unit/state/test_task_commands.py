@@ -7,7 +7,6 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Result, Task, TaskState, name_of
 from ariacluster.domain.task_spec import Document, Priority, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message, to_text
-from ariacluster_node.state import task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -32,7 +31,8 @@ from ariacluster_node.state.commands import (
     Submit,
     UseSpare,
 )
-from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.handlers import task_handlers
+from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, hash_links
 from ariacluster_node.state.queue import AGE_MS
 from ariacluster_node.state.state_machine import apply
@@ -291,13 +291,13 @@ def test_tasks_age_after_a_submit_from_the_future() -> None:
 def test_state_limits_tasks_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ClusterState()
     for task_id, limits in (("a", (2, 10_000)), ("b", (2, 10_000)), ("c", (9, spec_size(SPEC) * 2))):
-        monkeypatch.setattr(task_commands, "MAX_TASKS", limits[0])
-        monkeypatch.setattr(task_commands, "MAX_SPEC_BYTES", limits[1])
-        outcome = task_commands.submit(state, Submit(task_id, SPEC), 1)
+        monkeypatch.setattr(task_handlers, "MAX_TASKS", limits[0])
+        monkeypatch.setattr(task_handlers, "MAX_SPEC_BYTES", limits[1])
+        outcome = task_handlers.submit(state, Submit(task_id, SPEC), 1)
         assert (outcome is None) is (task_id != "c")
     assert isinstance(outcome, Refusal) and outcome.code == "too_many_tasks"
     larger = Edit("a", msgspec.structs.replace(SPEC, out="a long name"), spec_hash(SPEC))
-    assert isinstance(task_commands.HANDLERS[Edit](state, state.tasks["a"], larger, 1), Refusal)
+    assert isinstance(task_handlers.HANDLERS[Edit](state, state.tasks["a"], larger, 1), Refusal)
     assert state.spec_bytes == 2 * spec_size(SPEC)
     state.drop(state.tasks["a"])
     state.put(msgspec.structs.replace(state.tasks["b"], spec=TaskSpec(urls=("ftp://x/y",))))

@@ -7,8 +7,9 @@ import pytest
 
 from ariacluster.domain.settings import ClusterSettings, settings_hash
 from ariacluster.domain.task import FailureKind
-from ariacluster_node.state import failure_commands, log_codec
+from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
+from ariacluster_node.state.handlers import failure_handlers
 from tests.support.fakes.site import SPEC, FakeSite
 
 TASK = "1" * 16
@@ -26,7 +27,7 @@ async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypa
     await site.commit(Submit(TASK, SPEC), Assign(TASK, 1, proposer.me.id, ""), Start(TASK, 1))
     site.consensus.cut(upgraded.me.id)
     await site.commit(end)
-    monkeypatch.delattr(failure_commands, "retry")
+    monkeypatch.delattr(failure_handlers, "retry")
     site.consensus.heal(upgraded.me.id)
     await site.settled()
     expected, state = proposer.replica.state, upgraded.replica.state

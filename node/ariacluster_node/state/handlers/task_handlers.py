@@ -28,7 +28,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec, spec_hash, spec_size
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands, file_commands, keepers
+from ariacluster_node.state import keepers
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import (
     Assign,
@@ -61,8 +61,9 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.duplicates import normalize_url
-from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.file_locations import Folders, folders_of, keeping_folders, named_folders, target_folders
+from ariacluster_node.state.handlers import failure_handlers, file_handlers
+from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 
@@ -87,7 +88,7 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     if spec.group and (refusal := keepers.refuse_taken_folder(state, spec)):
         return refusal
     size = max(0, spec.document.size) if spec.document else 0
-    source = file_commands.source_for(state, spec) if command.reject_duplicate else ""
+    source = file_handlers.source_for(state, spec) if command.reject_duplicate else ""
     if isinstance(source, Refusal):
         return source
     if len(state.tasks) >= MAX_TASKS or state.spec_bytes >= MAX_SPEC_BYTES:
@@ -157,7 +158,7 @@ def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcom
         task, "assign", at, **_placed(state, task, command)
     ):
         return refusal
-    failure_commands.send_probe(state, task, command.node, at)
+    failure_handlers.send_probe(state, task, command.node, at)
     return None
 
 
@@ -213,7 +214,7 @@ def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
     size = command.size if command.size > 0 else task.size
     if task.state is not TaskState.DOWNLOADING:
         return state.transition(task, "start", at, data_node=task.node, size=size, needed_space=_needed_elsewhere(task))
-    failure_commands.record_reachable(state, task, at)
+    failure_handlers.record_reachable(state, task, at)
     if size != task.size:
         state.put(msgspec.structs.replace(task, size=size))
     return None
@@ -233,18 +234,18 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     is_latest = task.outdated_attempt < command.attempt == task.attempt
     if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_commands.files_hash(task.spec)) or _has_outgrown(task, command.result):
+    if command.files_hash not in (0, file_handlers.files_hash(task.spec)) or _has_outgrown(task, command.result):
         refusal = Refusal("conflict", message_about(task, "refused.edited"))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
     expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
     if expired:
         state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in expired}
-    failure_commands.record_reachable(state, task, at)
+    failure_handlers.record_reachable(state, task, at)
     task = msgspec.structs.replace(
         task, validator=command.validator or task.validator, reason=reason, uploaded=max(0, command.uploaded)
     )
-    return file_commands.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
+    return file_handlers.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
 
 
 def _has_outgrown(task: Task, result: Result) -> bool:
@@ -255,14 +256,14 @@ def _has_outgrown(task: Task, result: Result) -> bool:
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
     if not task.outdated_attempt < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_commands.files_hash(task.spec)):
+    if command.files_hash not in (0, file_handlers.files_hash(task.spec)):
         return Refusal("conflict", message_about(task, "refused.edited"))
     if (member := state.members.get(command.node)) is None or not member.may_run(
         task.spec.node, task.spec.tags.items()
     ):
         return Refusal("conflict", message_about(task, "refused.wrong_node", node=state.name_of(command.node)))
     task = msgspec.structs.replace(task, node=command.node, reason=message("released.completed", n=command.attempt))
-    return file_commands.add_files(state, task, command.result, command.copy, at)
+    return file_handlers.add_files(state, task, command.result, command.copy, at)
 
 
 def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Outcome:
@@ -334,12 +335,12 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         )
     if task.listing and _lacks_files(task, folders_of(state.members)):
         return _run_again(state, task, at)
-    if task.state in DOWNLOADED and file_commands.needs_download(task, folders_of(state.members)):
+    if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
         return state.transition(
-            file_commands.without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec)
+            file_handlers.without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec)
         )
     if task.result is not None:
-        return file_commands.retry_copies(state, task, at)
+        return file_handlers.retry_copies(state, task, at)
     return state.transition(task, "retry", at, **_reset_attempts(task, task.spec)) or _forget_outages(state, task)
 
 
@@ -426,7 +427,7 @@ def _lacks_files(group: Task, folders: Folders) -> bool:
 
 def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
     fields = _reset_attempts(group, group.spec) | {"not_before": _not_before(group.spec.not_before, at)}
-    reopened = file_commands.without_files(state, group, at)
+    reopened = file_handlers.without_files(state, group, at)
     return state.transition(reopened, "sync", at, **fields) or _forget_outages(state, group)
 
 
@@ -451,9 +452,9 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     if task.listing and new.deliver_to != old.deliver_to:
         folders = folders_of(state.members)
         task = keepers.with_targets(keepers.with_heirs(task, folders), named_folders(new.deliver_to, folders))
-        task = file_commands.as_delivering(state, task)
+        task = file_handlers.as_delivering(state, task)
     if task.result and not task.listing:
-        return file_commands.edit_delivery(state, task, new, at)
+        return file_handlers.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
         "spec": new,
         "linked_document": _linked_document_for(task, new),
@@ -461,7 +462,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     }
     if new.not_before != old.not_before and task.state is TaskState.PENDING:
         fields["not_before"] = _not_before(new.not_before, at)
-    if file_commands.request_of(old) != file_commands.request_of(new):
+    if file_handlers.request_of(old) != file_handlers.request_of(new):
         fields["source"] = ""
     if command.size is not None:
         fields["size"] = max(0, command.size)
@@ -526,7 +527,7 @@ def _reset_attempts(task: Task, new: TaskSpec) -> dict[str, Any]:
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
-    if file_commands.cancel_copies(state, task, at):
+    if file_handlers.cancel_copies(state, task, at):
         return None
     return state.transition(task, "cancel", at, seeding=Seeding.NONE, reason="", not_before=0, **NO_DATA)
 
@@ -546,8 +547,8 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     SetCheckpoint: _set_checkpoint,
     Complete: _complete,
     CompleteEarlier: _complete_earlier,
-    Fail: failure_commands.fail,
-    Release: failure_commands.release,
+    Fail: failure_handlers.fail,
+    Release: failure_handlers.release,
     Withdraw: _withdraw,
     UseSpare: _use_spare,
     Pause: _pause,

@@ -1,4 +1,4 @@
-"""Handlers of the commands about finished files, and what other commands do to them. See `task_commands`."""
+"""Handlers of the commands about finished files, and what other commands do to them. See `task_handlers`."""
 
 from collections.abc import Callable, Iterable
 from itertools import islice
@@ -27,7 +27,7 @@ from ariacluster.domain.task import (
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands, keepers
+from ariacluster_node.state import keepers
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState, message_about
 from ariacluster_node.state.commands import (
     CancelCopy,
@@ -63,6 +63,7 @@ from ariacluster_node.state.file_locations import (
     short_hash,
     target_folders,
 )
+from ariacluster_node.state.handlers import failure_handlers
 
 MAX_SOURCES = 8
 """Tasks with the same link that are considered as a source. There may be thousands."""
@@ -430,7 +431,7 @@ def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: 
             running, checkpoint=Checkpoint(task.result.total_bytes, completed_files=task.result.file_count)
         )
     failure = Fail(task.id, task.attempt, FailureKind.NODE, code, reason, 0, permanent=is_final)
-    return failure_commands.fail(state, running, failure, at)
+    return failure_handlers.fail(state, running, failure, at)
 
 
 def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:

@@ -14,7 +14,8 @@ from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind,
 from ariacluster.messages import message, parse
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState, message_about
-from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
+from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release
+from ariacluster_node.state.commands.task_commands import Verdict
 from ariacluster_node.state.duplicates import active_torrent
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, OriginAccess, Outage, hash_links, origins_of
 

@@ -1,0 +1,92 @@
+"""Apply the commands that record events, statistics and notifications, or correct deadlines after a clock change."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.task import TaskState
+from ariacluster_node.state import retry
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import (
+    MarkNotified,
+    Outcome,
+    RecordIncident,
+    RecordLeader,
+    RecordUsage,
+    Refusal,
+    RewindDeadlines,
+)
+from ariacluster_node.state.traffic_usage import add_usage
+
+MAX_SKEW_MS = 10_000
+"""Clocks that differ by less than this are right: reports take a moment, and no deadline needs to be more exact."""
+
+
+def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
+    if command.term > state.term:
+        state.term = command.term
+        state.note(Kind.LEADER_ELECTED, command.node, str(command.term))
+    return None
+
+
+def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> Outcome:
+    state.note(command.kind, command.node, command.detail, max(0, command.age_ms), state.tasks.get(command.task))
+    return None
+
+
+def _record_usage(state: ClusterState, command: RecordUsage, _at: int) -> Outcome:
+    state.usage = add_usage(state.usage, command.usage)
+    return None
+
+
+def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outcome:
+    if state.notified.get(command.target) != command.expected:
+        return Refusal("conflict", "refused.notifications")
+    state.notified = state.notified | {command.target: command.seq}
+    return None
+
+
+def check_deadlines(state: ClusterState, now: int) -> RewindDeadlines | None:
+    """Return the command if the state was changed in the future: the cluster's time went back, or a node has a fast clock.
+
+    Deadlines would then be due later than any delay allows. Two right clocks may be off in opposite directions.
+    """
+    return RewindDeadlines(retry.longest_backoff(state.settings)) if state.latest_at > now + 2 * MAX_SKEW_MS else None
+
+
+def _rewind_deadlines(state: ClusterState, command: RewindDeadlines, at: int) -> Outcome:
+    """Make retries and pauses due now. Longer ones, which a server has asked for, and drains keep the time that was left."""
+    back = max(0, state.latest_at - at)
+
+    def rewound(deadline: int, set_at: int = state.latest_at) -> int:
+        left = deadline - set_at
+        return min(deadline, at + left if left > command.longest_delay_ms else at)
+
+    for task in [state.tasks[task_id] for task_id in state.by_state[TaskState.PENDING].values()]:
+        if task.updated_at > at and task.not_before > max(at, task.spec.not_before):
+            due = max(rewound(task.not_before, task.updated_at), task.spec.not_before)
+            state.put(msgspec.structs.replace(task, not_before=due, updated_at=at))
+    state.holds = {
+        origin: msgspec.structs.replace(hold, until=rewound(hold.until)) for origin, hold in state.holds.items()
+    }
+    state.outages = {
+        origin: {node: msgspec.structs.replace(one, until=rewound(one.until)) for node, one in outages.items()}
+        for origin, outages in state.outages.items()
+    }
+    for member in state.members.values():
+        if member.drain_until is not None and member.drain_until > at:
+            member = msgspec.structs.replace(member, drain_until=max(at, member.drain_until - back))
+        state.put_member(msgspec.structs.replace(member, lost_since=min(member.lost_since, at)))
+    state.latest_at = at
+    return None
+
+
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    RecordLeader: _record_leader,
+    RecordIncident: _record_incident,
+    RewindDeadlines: _rewind_deadlines,
+    RecordUsage: _record_usage,
+    MarkNotified: _mark_notified,
+}

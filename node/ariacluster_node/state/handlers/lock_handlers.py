@@ -1,0 +1,131 @@
+"""Apply the commands that lock or unlock the cluster, and undo what strangers may have left in it."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.settings import (
+    sensitive_values,
+    with_defaults_for,
+)
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.messages import message
+from ariacluster_node.peers.access import Invitation, Lock
+from ariacluster_node.state import merge_rules
+from ariacluster_node.state.cluster_state import Change, ClusterState, is_risky
+from ariacluster_node.state.commands import (
+    Invite,
+    Outcome,
+    Refusal,
+    SetLock,
+    UpdateSettings,
+)
+from ariacluster_node.state.file_locations import short_hash
+from ariacluster_node.state.handlers.settings_handlers import update_settings
+
+MAX_INVITATIONS = 100
+"""Invitations that are kept. Used and expired ones stay, so that a node can say why it refuses them."""
+
+_ENDED = (TaskState.COMPLETED, TaskState.CANCELED)
+
+ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
+
+
+def unowned_settings(state: ClusterState) -> list[str]:
+    """Return the names of the `sensitive_values` that a stranger may have set. He is the owner of a node that he has added,
+    so a setting loses its owner when that node is removed."""
+    return [name for name in sensitive_values(state.settings) if state.setting_owners.get(name) not in state.members]
+
+
+def review_hash(state: ClusterState) -> int:
+    """Return a hash of the sensitive settings that locking keeps. The others don't count, because a stranger could prevent
+    the lock by changing them all the time."""
+    return short_hash(sensitive_values(with_defaults_for(state.settings, unowned_settings(state))))
+
+
+def risky_downloads(state: ClusterState) -> list[Task]:
+    """Return the tasks that locking makes harmless: those that are unfinished, unowned and risky."""
+    # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
+    unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
+    tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
+    return [task for task in tasks if is_risky(task) and state.needs_review(task)]
+
+
+def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
+    """Treat a completed or canceled task that runs again as the lock has treated the unfinished ones. The lock leaves such
+    tasks alone, because there may be very many, and few of them ever run again."""
+    if not state.lock:
+        return
+    for before, after in changes:
+        if before is None or before.state not in _ENDED or after is None or after.state in _ENDED:
+            continue
+        task = state.tasks.get(after.id)
+        if task is None or not state.needs_review(task):
+            continue
+        # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
+        if is_risky(before):
+            state.put(_made_harmless(state, task, at))
+        else:
+            state.put(msgspec.structs.replace(task, is_reviewed=True))
+
+
+def is_only_delivered(task: Task) -> bool:
+    """Return whether a single download has its file. A pause would download it again, and its link may have expired."""
+    return task.result is not None and task.listing is None
+
+
+def _made_harmless(state: ClusterState, task: Task, at: int) -> Task:
+    """Return a risky task paused or, if it is only delivered, without the right to replace files."""
+    if is_only_delivered(task):
+        return msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec))
+    return merge_rules.paused_for_review(state, task, at)
+
+
+def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
+    if command.expected_version != state.access_version:
+        return ACCESS_CHANGED
+    if command.lock is None and (names := sorted(node.name for node in state.members.values() if node.has_password)):
+        return Refusal("conflict", message("auth.has_password", nodes=names))
+    if command.expected_review is not None:
+        if command.expected_review != review_hash(state):
+            return Refusal("conflict", "auth.plan_changed")
+        update_settings(state, UpdateSettings(with_defaults_for(state.settings, unowned_settings(state))), at)
+        for task in risky_downloads(state):
+            state.put(_made_harmless(state, task, at))
+    elif command.expected_notify is not None and not state.lock:
+        # An older log must still lead to the state that it had when it was written.
+        state.settings = msgspec.structs.replace(state.settings, rpc_options={})
+    if command.lock is None and state.settings.hf_token:  # Anybody could join now, and decrypt it.
+        update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
+    _note_lock_change(state, state.lock, command.lock)
+    if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
+        state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
+    state.lock = command.lock
+    state.access_version += 1
+    return None
+
+
+def _note_lock_change(state: ClusterState, old: Lock | None, new: Lock | None) -> None:
+    if old and new and old.signing_key == new.signing_key:
+        if old.password_hash != new.password_hash:
+            state.note(Kind.PASSWORD_CHANGED)
+        for name in sorted(token.name for token in set(old.tokens) - set(new.tokens)):
+            state.note(Kind.TOKEN_REVOKED, detail=name)
+        for name in sorted(token.name for token in set(new.tokens) - set(old.tokens)):
+            state.note(Kind.TOKEN_CREATED, detail=name)
+    elif old or new:
+        state.note(Kind.CLUSTER_LOCKED if new else Kind.CLUSTER_UNLOCKED)
+
+
+def _invite(state: ClusterState, command: Invite, _at: int) -> Outcome:
+    invitations = [*state.invitations.items(), (command.key, Invitation(command.expires_at))]
+    state.invitations = dict(invitations[-MAX_INVITATIONS:])
+    return None
+
+
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    SetLock: _set_lock,
+    Invite: _invite,
+}

@@ -1,0 +1,71 @@
+"""Apply changes of the cluster settings."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.settings import (
+    SECRET_SETTINGS,
+    SETTINGS,
+    sensitive_values,
+    setting_text,
+    settings_hash,
+)
+from ariacluster.messages import message
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import (
+    Outcome,
+    Refusal,
+    UpdateSettings,
+)
+
+MAX_SHOWN_SETTING_CHARS = 80
+"""An event has room for several values of this length."""
+
+
+def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
+    if command.expected_hash not in (0, settings_hash(state.settings)):
+        return Refusal("conflict", message("refused.settings_changed"))
+    if not state.lock and command.settings.hf_token not in ("", state.settings.hf_token):
+        return Refusal(
+            "conflict", "input.hub_token_needs_lock"
+        )  # The cluster was unlocked since the request was checked.
+    before, after = sensitive_values(state.settings), sensitive_values(command.settings)
+    unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
+    state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
+    if changed := command.settings.changed_fields(state.settings):
+        state.settings = command.settings
+        # Nobody is notified of events from before they asked for them.
+        known = {} if "notify_on" in changed else state.notified
+        state.notified = {target: known.get(target, state.history.seq) for target in state.settings.notify_targets}
+        state.note(Kind.SETTINGS_CHANGED, detail="\n".join(_setting_line(state, name) for name in changed))
+        if "hf_token" in changed and not state.settings.hf_token:
+            _delete_copies_of_hub_token(state)
+    return None
+
+
+def _setting_line(state: ClusterState, name: str) -> str:
+    """Return `NAME=VALUE` for the history, or only the name if the value is secret or a table."""
+    value = getattr(state.settings, name)
+    if name not in SETTINGS or name in SECRET_SETTINGS or isinstance(value, dict):
+        return name
+    if name == "deliver_to" and value in state.members:
+        value = state.members[value].name
+    text = " ".join(setting_text(name, value).split())
+    if len(text) > MAX_SHOWN_SETTING_CHARS:
+        text = f"{text[:MAX_SHOWN_SETTING_CHARS]}…"
+    return f"{name}={text}"
+
+
+def _delete_copies_of_hub_token(state: ClusterState) -> None:
+    """The mirror's downloads have the token in their headers, and would go on using it."""
+    for task in [state.tasks[task_id] for task_id in state.groups]:
+        if task.is_mirrored and task.spec.headers:
+            state.put(msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, headers=())))
+
+
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    UpdateSettings: update_settings,
+}
