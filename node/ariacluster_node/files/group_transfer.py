@@ -40,7 +40,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
-from ariacluster_node.system.concurrency import SpeedMeter
+from ariacluster_node.system.speed_meter import SpeedMeter
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.remote_file import ByteRange, Mirror, RemoteFile
-from ariacluster_node.system.concurrency import SpeedMeter
+from ariacluster_node.system.speed_meter import BusySpeed, SpeedMeter
 
 log = structlog.get_logger()
 
@@ -36,12 +36,6 @@ PIECE_BYTES = 1024 * 1024
 """aria2 splits only a larger file."""
 
 BALANCE_INTERVAL_S = 0.05
-
-AVERAGE_S = 1.0
-"""Time over which speeds are averaged."""
-
-MIN_MEASURED_S = 0.7 * AVERAGE_S
-"""The weight that an average has after about one second. An earlier speed mostly shows TCP's slow start."""
 
 MIN_REMAINING_S = 0.5
 """A part that ends sooner gains nothing from a new connection."""
@@ -80,36 +74,33 @@ class Relays(Protocol):
 
 @dataclass(slots=True)
 class UplinkShare:
-    """The share of one uplink in a download: `downloaded` bytes, over `parts` connections now."""
+    """What one uplink contributes to a download: its bytes, its connections and its speed."""
 
     downloaded: int = 0
+    """The bytes that the uplink has brought so far."""
     parts: int = 0
-    _measured: int = 0
-    _recent_bytes: float = 0.0
-    _recent_s: float = 0.0
-
-    @property
-    def speed(self) -> float:
-        """Bytes per second while it last had parts."""
-        return self._recent_bytes / self._recent_s if self._recent_s else 0.0
+    """The number of the download's connections that use the uplink now."""
+    average: BusySpeed = field(default_factory=BusySpeed)
+    _measured_bytes: int = 0
+    """The value of `downloaded` when the speed was last measured."""
 
     @property
     def current_speed(self) -> int:
-        return round(self.speed) if self.parts else 0
+        """The uplink's speed in bytes per second; 0 while the download has no connection on it."""
+        return round(self.average.speed) if self.parts else 0
 
     @property
     def part_speed(self) -> float:
-        return self.speed / max(1, self.parts)
-
-    @property
-    def is_measured(self) -> bool:
-        return self._recent_s >= MIN_MEASURED_S
+        """The average speed of one connection on the uplink, in bytes per second."""
+        return self.average.speed / max(1, self.parts)
 
     def measure(self, passed_s: float) -> None:
-        if (self.parts and self.downloaded) or self.downloaded > self._measured:
-            kept = math.exp(-passed_s / AVERAGE_S)
-            self._recent_bytes = self._recent_bytes * kept + self.downloaded - self._measured
-            self._recent_s, self._measured = self._recent_s * kept + passed_s, self.downloaded
+        """Add the last `passed_s` seconds to the average speed, unless the uplink was idle or awaits its first byte."""
+        new_bytes = self.downloaded - self._measured_bytes
+        is_in_use = self.parts > 0 and self.downloaded > 0
+        if is_in_use or new_bytes > 0:
+            self.average.add_sample(new_bytes, passed_s)
+            self._measured_bytes = self.downloaded
 
 
 @dataclass(slots=True)
@@ -346,11 +337,11 @@ class UplinkBalancer:
         if part.remaining_s < MIN_REMAINING_S:
             return False
         old, new = part.uplinks.shares[part.node], part.uplinks.shares[node]
-        is_much_faster, is_shared = new.speed / (new.parts + 1) > 2 * old.part_speed, self.load[part.node] > 1
+        is_much_faster, is_shared = new.average.speed / (new.parts + 1) > 2 * old.part_speed, self.load[part.node] > 1
         if not self.load[node]:
             # A relay that has brought nothing yet may have lost its uplink.
-            return is_shared or (is_much_faster and (old.speed > 0 or node == DIRECT))
-        if old.is_measured and new.is_measured:
+            return is_shared or (is_much_faster and (old.average.speed > 0 or node == DIRECT))
+        if old.average.is_measured and new.average.is_measured:
             # Many servers limit each connection, so one that waits on a slow uplink is missing on a fast one.
             return is_shared and is_much_faster
         return self.load[part.node] >= 2 * (self.load[node] + 1)

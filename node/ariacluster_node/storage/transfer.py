@@ -23,7 +23,8 @@ from ariacluster_node.storage.disk_account import Reservation
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
 from ariacluster_node.storage.safe_paths import open_regular, remove, sync_path
-from ariacluster_node.system.concurrency import SpeedMeter, Throttle
+from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.system.speed_meter import SpeedMeter
 
 log = structlog.get_logger()
 

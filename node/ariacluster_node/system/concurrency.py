@@ -3,7 +3,6 @@
 import asyncio
 import math
 import time
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
@@ -15,8 +14,6 @@ T = TypeVar("T")
 
 TURN_S = 0.002
 """Seconds of a long loop before the event loop continues with other work."""
-
-SPEED_WINDOW_S = 3.0
 
 thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = ContextVar(
     "thread_slot", default=nullcontext
@@ -54,24 +51,6 @@ class Throttle:
             self._free_at = turn + granted / limit
         await asyncio.sleep(min(turn - now, max_wait))
         return granted
-
-
-class SpeedMeter:
-    """Measure a speed over the last `SPEED_WINDOW_S`. Read it regularly, because that frees the older counts."""
-
-    def __init__(self) -> None:
-        self.counts: deque[tuple[float, int]] = deque()
-        """Loop time and bytes, the oldest first."""
-
-    def count(self, length: int) -> None:
-        self.counts.append((loop_time(), length))
-
-    @property
-    def speed(self) -> int:
-        """Bytes per second."""
-        while self.counts and self.counts[0][0] < loop_time() - SPEED_WINDOW_S:
-            self.counts.popleft()
-        return int(sum(length for _, length in self.counts) / SPEED_WINDOW_S)
 
 
 class WakeEvent:

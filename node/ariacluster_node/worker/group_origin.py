@@ -36,7 +36,8 @@ from ariacluster_node.state.cluster_state import drop_oldest
 from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import DownloadStorage
-from ariacluster_node.system.concurrency import SpeedMeter, Throttle, finish
+from ariacluster_node.system.concurrency import Throttle, finish
+from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.tasks.listings import file_spec
 from ariacluster_node.worker.attempt_results import download_failed, page_message
 

@@ -28,7 +28,8 @@ from ariacluster_node.state import retry
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import SpeedMeter, Throttle, race
+from ariacluster_node.system.concurrency import Throttle, race
+from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 CHECK_INTERVAL_S = 0.1
