@@ -206,8 +206,9 @@ class Aria2Downloader:
             session.cookies = self._network.group_cookies.of(job.folder_spec)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
-        uplinks = DownloadUplinks(self._balancer, job.group_id or job.gid, self._notify)
-        uplinks.has_connection_limit = job.connections > 0
+        uplinks = DownloadUplinks(
+            self._balancer, job.group_id or job.gid, self._notify, has_connection_limit=job.connections > 0
+        )
         gateway = GatewayDownload(
             session,
             job.folder,
@@ -459,8 +460,6 @@ class Aria2Downloader:
         # With this option, aria2 would give up a connection that waits for a reader's.
         steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
         steering.size = download.total
-        if job.connections:  # the server has a limit, and aria2 may use all of this task's share
-            steering.spare_connections = 0
         document = job.document if job.depth and job.is_metalink else None
         download = replace(
             download,

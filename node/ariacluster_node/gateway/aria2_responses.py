@@ -278,7 +278,9 @@ class GatewayDownload:
     async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Implement `Downloader.read`. Raises `GatewayError`."""
         files = [file for file in self.files if file.name == name]
-        if len(files) != 1 or self.steering.prefer(name, start) or not self.steering.allows_extra_connection:
+        if len(files) != 1 or self.steering.prefer(name, start):
+            return
+        if self.uplinks.has_connection_limit or not self.steering.allows_extra_connection:
             return
         if (mirror := files[0].mirror_for_readers) is None:
             return

@@ -64,10 +64,9 @@ class Stream:
 class Steering:
     """The connections of one download. Its owner keeps `speed` (bytes/s) and `size` (bytes) up to date. Without a speed,
     no connection is delayed. `extra_bytes`: received over the connections of readers.
-    `throttles`: the speed limits of the download and of the node. `spare_connections`: the most that readers may open."""
+    `throttles`: the speed limits of the download and of the node."""
 
     def __init__(self, throttles: Sequence[Throttle]) -> None:
-        self.spare_connections = MAX_EXTRA_CONNECTIONS
         self._throttles = throttles
         self.speed = self.size = self.extra_bytes = 0
         self._streams: set[Stream] = set()
@@ -118,7 +117,7 @@ class Steering:
     def allows_extra_connection(self) -> bool:
         """All readers together may cost as much traffic as the download itself."""
         cost = self.extra_bytes + self._extra_requests * REQUEST_BYTES
-        return self._extra_connections < self.spare_connections and cost < self.size
+        return self._extra_connections < MAX_EXTRA_CONNECTIONS and cost < self.size
 
     @contextmanager
     def extra_connection(self) -> Iterator[None]:

@@ -113,13 +113,24 @@ class _RelayRecord:
 
 
 class DownloadUplinks:
-    """The uplinks of one download. `shares`: by node. `on_change` is called when it gets `relays`."""
+    """The uplinks of one download: the relays that it may use, its open connections, and what each uplink has brought.
 
-    def __init__(self, balancer: "UplinkBalancer", task_id: str, on_change: Callable[[], None]) -> None:
+    `on_change` is called when the download gets relays after it had none.
+    """
+
+    def __init__(
+        self,
+        balancer: "UplinkBalancer",
+        task_id: str,
+        on_change: Callable[[], None],
+        *,
+        has_connection_limit: bool = False,
+    ) -> None:
         self.balancer, self.task_id, self.on_change = balancer, task_id, on_change
         self.relays: Sequence[str] = ()
-        self.has_connection_limit = False
-        """The server must not get one more connection, even for the moment in which a part moves."""
+        self.has_connection_limit = has_connection_limit
+        """Whether aria2 may use all connections that the server allows this task. If so, the gateway opens no further one:
+        neither for a reader, nor for the moment in which a part moves to another uplink."""
         self.parts: list[Part] = []
         self.shares: defaultdict[str, UplinkShare] = defaultdict(UplinkShare)
         self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
@@ -328,20 +339,36 @@ class UplinkBalancer:
 
     def place(self, part: Part) -> None:
         """Move a part if another uplink is much better for it."""
-        better = (node for node in part.choices if self._gains(part, node))
+        better = (node for node in part.choices if self._is_worth_moving(part, node))
         if (node := min(better, key=self.load.__getitem__, default=None)) is not None:
             part.move(node)
 
-    def _gains(self, part: Part, node: str) -> bool:
-        """Return whether a move is worth the bytes that are on their way to the old connection."""
+    def _is_worth_moving(self, part: Part, node: str) -> bool:
+        """Return whether moving a part to the uplink of `node` is worth losing the bytes in flight on its old connection."""
         if part.remaining_s < MIN_REMAINING_S:
             return False
-        old, new = part.uplinks.shares[part.node], part.uplinks.shares[node]
-        is_much_faster, is_shared = new.average.speed / (new.parts + 1) > 2 * old.part_speed, self.load[part.node] > 1
         if not self.load[node]:
-            # A relay that has brought nothing yet may have lost its uplink.
-            return is_shared or (is_much_faster and (old.average.speed > 0 or node == DIRECT))
-        if old.average.is_measured and new.average.is_measured:
-            # Many servers limit each connection, so one that waits on a slow uplink is missing on a fast one.
-            return is_shared and is_much_faster
+            return self._is_idle_uplink_better(part, node)
+        shares = part.uplinks.shares
+        if shares[part.node].average.is_measured and shares[node].average.is_measured:
+            # Many servers limit each connection, so a connection that waits on a slow uplink is missing on a fast one.
+            return self._shares_its_uplink(part) and _would_be_much_faster(part, node)
+        # Until both speeds are known, only the numbers of connections can be compared.
         return self.load[part.node] >= 2 * (self.load[node] + 1)
+
+    def _is_idle_uplink_better(self, part: Part, node: str) -> bool:
+        """Return whether a part should move to the uplink of `node`, which has no connection now."""
+        if self._shares_its_uplink(part):
+            return True
+        # A relay that has brought nothing yet may have lost its uplink, so the part may return to this node's own.
+        has_measured_bytes = part.uplinks.shares[part.node].average.speed > 0
+        return _would_be_much_faster(part, node) and (has_measured_bytes or node == DIRECT)
+
+    def _shares_its_uplink(self, part: Part) -> bool:
+        return self.load[part.node] > 1
+
+
+def _would_be_much_faster(part: Part, node: str) -> bool:
+    """Return whether a part would be more than twice as fast if it joined the connections on the uplink of `node`."""
+    old, new = part.uplinks.shares[part.node], part.uplinks.shares[node]
+    return new.average.speed / (new.parts + 1) > 2 * old.part_speed
