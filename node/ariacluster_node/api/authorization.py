@@ -80,7 +80,7 @@ def act_as(request: web.Request, principal: Principal) -> None:
     """Make the following writes in this sender's name, and end the request when its credential ends."""
     proposals.CLIENT.set(_requested_by(request, principal.token_name))
     proposals.CREDENTIAL.set(principal.credential)
-    replica.IS_TRUSTED.set(principal.is_trusted)
+    proposals.IS_TRUSTED.set(principal.is_trusted)
     if principal.scope:
         set_authorized(request, True)
     if not principal.is_owner:
