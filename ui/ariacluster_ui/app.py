@@ -17,7 +17,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
 from ariacluster.domain.task_spec import MAX_DOCUMENT
-from ariacluster.protocol.quotas import Quota
+from ariacluster.protocol.address_quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.join_dialog import open_join_dialog
 from ariacluster_ui.actions.submit_downloads import AddDialog

@@ -11,7 +11,7 @@ import uvicorn
 from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster.protocol.quotas import Quota, client_of
+from ariacluster.protocol.address_quotas import Quota, client_of
 
 
 class Limit(NamedTuple):

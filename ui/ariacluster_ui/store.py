@@ -17,9 +17,9 @@ from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
+from ariacluster.protocol.address_quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, SpeedHistoryResource, StatusResource
 from ariacluster.protocol.lock import AccessChangeResource, AccessResource, SessionResource
-from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui import quotas

@@ -11,7 +11,7 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
-from ariacluster.protocol.quotas import ConcurrencyLimit, oldest_of_greediest
+from ariacluster.protocol.address_quotas import ConcurrencyLimit, oldest_of_greediest
 from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t
 

@@ -28,8 +28,8 @@ from aiohttp import StreamReader, WSMessage, web
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
+from ariacluster.protocol.address_quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 from ariacluster_node.api.server.https import HttpsProtocol, ServerCertificate
 from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
 from ariacluster_node.peers.mutual_tls import PeerTls

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster.protocol.address_quotas import oldest_of_greediest
 from ariacluster_node.gateway.aria2_responses import DOMAIN, PATH, GatewayDownload, Reply
 from ariacluster_node.gateway.errors import GIVE_UP, TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.ftp_tunnel import CONNECTED, run_tunnel

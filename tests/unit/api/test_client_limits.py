@@ -2,7 +2,7 @@
 
 import pytest
 
-from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
+from ariacluster.protocol.address_quotas import Quota, client_of, oldest_of_greediest
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from aiohttp import StreamReader, web
 from aiohttp.test_utils import make_mocked_request
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
-from ariacluster.protocol.quotas import Quota
+from ariacluster.protocol.address_quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.api.client_limits import ANONYMOUS_BODIES
 from ariacluster_node.api.request_parsing import parse_body

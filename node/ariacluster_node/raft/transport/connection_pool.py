@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 
 import structlog
 
-from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster.protocol.address_quotas import oldest_of_greediest
 from ariacluster.timing import Backoff
 from ariacluster_node.raft.transport.connection import (
     TRANSIENT_REFUSALS,
