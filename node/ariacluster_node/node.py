@@ -412,7 +412,7 @@ class Node:
                 return await self._wait_for_merge()
         except asyncio.CancelledError:
             await self._wiring.voter_changes.release_vote()
-            await self._wiring.heartbeats.report_stop()
+            await self._wiring.status_reporter.report_stop()
             raise
         finally:
             self._wiring.replica.detach()

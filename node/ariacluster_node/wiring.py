@@ -96,27 +96,27 @@ from ariacluster_node.system.machine import Machine
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from ariacluster_node.tasks.bulk_actions import BulkActions
-from ariacluster_node.tasks.contents import TaskContents
+from ariacluster_node.tasks.contained_files import TaskContents
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
 from ariacluster_node.tasks.submit import Submissions
-from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.collaborators import WorkerContext
 from ariacluster_node.worker.completion import Completion
-from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.group_downloads import GroupDownloads
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
-from ariacluster_node.worker.heartbeats import Heartbeats
 from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.staging_index import StagingIndex
+from ariacluster_node.worker.status_reporting import StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
@@ -209,7 +209,7 @@ class Wiring:
             self.copy_scheduler.run,
             self.lost_node_monitor.run,
             self.node_removal.run,
-            self.heartbeats.run,
+            self.status_reporter.run,
             self.documents.run,
             self.usage.run,
             self.notifications.run,
@@ -373,7 +373,7 @@ class Wiring:
             adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
         )
         self.worker = self.create_worker()
-        self.heartbeats = Heartbeats(
+        self.status_reporter = StatusReporter(
             replica,
             self.node_status,
             self.local_node,
@@ -450,7 +450,7 @@ class Wiring:
             localhost_links=localhost_links,
             hub_choice=self.hub_choice,
         )
-        self.sync_timer = SyncTimer(self.groups, self.heartbeats.refresh)
+        self.sync_timer = SyncTimer(self.groups, self.status_reporter.refresh)
         self._create_mirror(localhost_links)
         self.services = Services(
             groups=self.groups,
@@ -479,7 +479,7 @@ class Wiring:
                 local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.join_requests
             ),
             home_networks=self.home_networks,
-            heartbeats=self.heartbeats,
+            status_reporter=self.status_reporter,
             settings=SettingsService(replica, self.credentials, self.adapters.clock, self.hub_choice),
             usage=self.usage,
             speeds=node_status.speeds,
@@ -532,5 +532,5 @@ class Wiring:
             known=known,
             downloads=downloads,
             clock=self.adapters.clock,
-            refresh_reports=self.heartbeats.refresh,
+            refresh_reports=self.status_reporter.refresh,
         )

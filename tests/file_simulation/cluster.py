@@ -175,7 +175,7 @@ class Node(Wiring):
             self.task_scheduler,
             self.copy_scheduler,
             self.lost_node_monitor,
-            self.heartbeats,
+            self.status_reporter,
             self.worker,
         )
         services += (self.copy_keeper, self.group_downloads, self.documents)

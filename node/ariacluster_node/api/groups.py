@@ -105,5 +105,5 @@ async def _groups(request: web.Request) -> AsyncIterator[Groups]:
     """Hold a slot for listings. A slow server can take minutes, so they don't use those for batches."""
     async with request.app[client_limits.LISTINGS].slot_for(request.remote):
         services = await write_services(request, fall_back=True)
-        await services.heartbeats.refresh()
+        await services.status_reporter.refresh()
         yield services.groups

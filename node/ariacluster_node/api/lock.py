@@ -217,7 +217,7 @@ async def exposed_secret_middleware(request: web.Request, handler: Handler) -> w
 async def _lock_service(request: web.Request) -> LockService:
     """Return the service for a change, once this node knows which members are online."""
     services = await write_services(request)
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     return services.lock
 
 

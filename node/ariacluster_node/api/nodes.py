@@ -103,7 +103,7 @@ async def drain(request: web.Request) -> web.Response:
     services = await write_services(request)
     member = await services.node_actions.drain(request.match_info["id"], body.finish_within)
     await request.app[FILES].refresh_shared(member.folder)
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     return json_response(services.cluster_status.node(member.id))
 
 
@@ -113,7 +113,7 @@ async def drain(request: web.Request) -> web.Response:
 async def undrain(request: web.Request) -> web.Response:
     services = await write_services(request)
     member = await services.node_actions.undrain(request.match_info["id"])
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     return json_response(services.cluster_status.node(member.id))
 
 
@@ -128,7 +128,7 @@ async def undrain(request: web.Request) -> web.Response:
 async def removal(request: web.Request) -> web.Response:
     services, name_or_id = request.app[SERVICES], request.match_info["id"]
     needs_recovery = await services.node_removal.needs_recovery(name_or_id)
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     plan = await services.node_removal.plan(name_or_id, needs_recovery=needs_recovery)
     if needs_recovery and not principal_of(request).is_trusted:
         plan = replace(plan, recovery_refusal=services.cluster_status.recovery_refusal(plan.node))
@@ -155,7 +155,7 @@ async def remove_node(request: web.Request) -> web.Response:
     force = bool_param(request, "force")
     services = await write_services(request)
     deliver_to = resolve_here(request.query.get("deliver_to"), services.local_node.member)
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     removed = await services.node_removal.remove(request.match_info["id"], force=force, deliver_to=deliver_to)
     return json_response({"message": f"Removed {removed.name} from the cluster."})
 

@@ -25,9 +25,9 @@ from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.peers.node_info import JoinRequest, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, RowsRequest
 from ariacluster_node.system.concurrency import race
-from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.heartbeats import LeaderStream
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.relays import RelayServer, Write
+from ariacluster_node.worker.status_reporting import LeaderStream
 
 log = structlog.get_logger()
 
@@ -101,7 +101,7 @@ async def serve_reports(request: web.Request) -> web.StreamResponse:
         )
         if not socket.can_prepare(request):
             raise InvalidInput("peer.websocket")
-        with request.app[SERVICES].heartbeats.listen() as stream:
+        with request.app[SERVICES].status_reporter.listen() as stream:
             await socket.prepare(request)
             await _serve_stream(request, socket, stream)
         return socket

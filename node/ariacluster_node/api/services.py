@@ -30,7 +30,7 @@ from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import Submissions
-from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.status_reporting import StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 
@@ -48,7 +48,7 @@ class Services:
     cluster_merge: ClusterMerge
     manual_join: ManualJoin
     home_networks: HomeNetworks
-    heartbeats: Heartbeats
+    status_reporter: StatusReporter
     settings: SettingsService
     history: HistoryService
     task_query: TaskQuery
@@ -89,7 +89,7 @@ async def read_services(request: web.Request) -> Services:
     elif fresh is None and not await services.replica.try_sync():
         services = replace(services, possibly_stale=True)
     request[STALE_READ] = fresh is False or services.possibly_stale or services.replica.stale
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     return services
 
 

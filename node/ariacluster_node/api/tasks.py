@@ -164,7 +164,7 @@ async def bulk(request: web.Request) -> web.Response:
     async with parse_batch(request, BulkRequest, check=refuse_blank_filter) as body:
         services = await write_services(request, fall_back=True)
         if body.action == "move":
-            await services.heartbeats.refresh()
+            await services.status_reporter.refresh()
         return json_response(await finish(services.bulk_actions.run_action(body)))
 
 
@@ -299,7 +299,7 @@ async def remove(request: web.Request) -> web.Response:
 async def move(request: web.Request) -> web.Response:
     body = await parse_body(request, MoveRequest)
     services = await write_services(request)
-    await services.heartbeats.refresh()
+    await services.status_reporter.refresh()
     task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
     source = services.node_actions.named(body.source) if body.source else None
     return json_response(await services.task_actions.move(task.id, target, source))
@@ -373,7 +373,7 @@ for action in paths.TASK_ACTIONS:
 async def run_action(request: web.Request) -> web.Response:
     services = await write_services(request, fall_back=True)
     if request.match_info["action"] in ("pause", "cancel"):
-        await services.heartbeats.refresh()  # the response comes before the checkpoint of the task's node
+        await services.status_reporter.refresh()  # the response comes before the checkpoint of the task's node
     return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
 
 

@@ -475,7 +475,7 @@ class Aria2Methods:
         return LazyList(lambda: servers_of(task, live) if live else [])
 
     async def _get_global_stat(self) -> dict[str, str]:
-        await self._services.heartbeats.refresh()
+        await self._services.status_reporter.refresh()
         active, waiting, stopped = self._lists.counts()
         download_speed, upload_speed = self._lists.speeds()
         return {

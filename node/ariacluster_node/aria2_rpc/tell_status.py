@@ -31,7 +31,13 @@ from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.retry import details_of
-from ariacluster_node.tasks.contents import FETCH_TIMEOUT_S, MAX_CACHED_BYTES, Contents, TaskContents, has_more_files
+from ariacluster_node.tasks.contained_files import (
+    FETCH_TIMEOUT_S,
+    MAX_CACHED_BYTES,
+    Contents,
+    TaskContents,
+    has_more_files,
+)
 
 Struct = dict[str, Any]
 
@@ -97,7 +103,7 @@ class LazyList:
 class StatusReader:
     def __init__(self, services: Services, lists: TaskLists, contents: TaskContents) -> None:
         self._live_details = services.live_details
-        self._heartbeats = services.heartbeats
+        self._heartbeats = services.status_reporter
         self._lists = lists
         self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}

@@ -34,8 +34,8 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.resources import TaskResources, keeping_nodes, spared_keepers
 from ariacluster_node.tasks.submit import Submissions, refuse_group
+from ariacluster_node.tasks.task_descriptions import TaskResources, keeping_nodes, spared_keepers
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
     "pause": Pause,

@@ -27,7 +27,7 @@ from ariacluster_node.storage.interface import FileRow
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.tasks.resources import keeping_nodes
+from ariacluster_node.tasks.task_descriptions import keeping_nodes
 
 MAX_SCANNED_PAGES = 3
 """Pages of a listing that one request looks through. Each takes about 0.2 s, and another node may be waiting."""

@@ -12,7 +12,7 @@ from ariacluster.domain.listing import PAGE_ENTRIES, Entry, StoredListing, numbe
 from ariacluster.domain.task_spec import Listed, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster_node.system.concurrency import finish_in_thread
-from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.tasks.document_replication import Documents
 
 MAX_PAGE_BYTES = 64 << 20
 """Limit of a page after decompression. A usual one has 2 MB."""

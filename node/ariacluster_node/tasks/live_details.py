@@ -14,7 +14,7 @@ from ariacluster_node.state.traffic_usage import uplink_of
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.contents import Contents, TaskContents
+from ariacluster_node.tasks.contained_files import Contents, TaskContents
 
 
 class LiveDetails:

@@ -36,7 +36,7 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.contents import TaskContents
+from ariacluster_node.tasks.contained_files import TaskContents
 
 CHUNK_SIZE = 500
 """Tasks indexed before the event loop continues with other work: about 3 ms."""

@@ -62,8 +62,8 @@ from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.response_budget import ResponseBudget
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
-from ariacluster_node.tasks.uploads import Documents
 
 CHUNK_SIZE = 200
 """Task ids that are made at a time."""

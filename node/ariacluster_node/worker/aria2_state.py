@@ -25,7 +25,7 @@ from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, SetFileInfo
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.origin_servers import hash_links
-from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.worker.reconcile import corrected_order
 
 log = structlog.get_logger()

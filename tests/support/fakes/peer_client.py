@@ -20,7 +20,7 @@ from ariacluster_node.cluster.peer_messages import (
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.storage.interface import BatchRequest, Listing, Rows, RowsRequest
 from ariacluster_node.tasks.file_pages import FileQuery
-from ariacluster_node.worker.heartbeats import LeaderStream
+from ariacluster_node.worker.status_reporting import LeaderStream
 
 if TYPE_CHECKING:
     from tests.support.fakes.site import SiteNode
@@ -125,7 +125,7 @@ class FakePeerClient:
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:
         leader = await self._call("report_stream", api_address)
-        with leader.heartbeats.listen() as leader_stream:
+        with leader.status_reporter.listen() as leader_stream:
             stream = FakeReportStream(self, api_address, leader_stream)
             self._streams.add(stream)
             try:

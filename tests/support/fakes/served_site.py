@@ -194,7 +194,7 @@ class ServedSite(FakeSite):
         def is_shown() -> bool:
             # Progress causes no event, so the worker and its heartbeat would each take up to a second.
             self.nodes[node].worker._wake()
-            self.nodes[node].heartbeats._wake()
+            self.nodes[node].status_reporter._wake()
             shown = self.leader().task_actions.show(task)
             return (shown.status, shown.completed_bytes) == ("downloading", done)
 

@@ -8,7 +8,7 @@ import pytest
 
 from ariacluster.protocol import input_file
 from ariacluster.protocol.requests import ImportRequest
-from ariacluster_node.tasks import uploads
+from ariacluster_node.tasks import document_replication
 from ariacluster_node.tasks.submit import Submissions
 from tests.support.processes import until
 
@@ -22,8 +22,8 @@ async def test_cancelled_request_lasts_until_its_input_is_parsed(kind: str, monk
         finish.wait(10)
 
     monkeypatch.setattr(input_file, "read", parse)
-    monkeypatch.setattr(uploads, "_read", parse)
-    documents = uploads.Documents(Mock(), Mock(), Mock(), Mock())
+    monkeypatch.setattr(document_replication, "_read", parse)
+    documents = document_replication.Documents(Mock(), Mock(), Mock(), Mock())
     submissions = Submissions(Mock(), Mock(), Mock(), Mock(), documents)
     request = asyncio.create_task(
         submissions.import_list(ImportRequest(text="a"), None) if kind == "list" else documents.add(kind, "ZGU=", {})

@@ -15,7 +15,7 @@ from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker import heartbeats as heartbeats_module
+from ariacluster_node.worker import status_reporting
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns
 from tests.support.servers import serving
 from tests.unit.aria2_rpc.test_methods import served as served_rpc
@@ -50,7 +50,7 @@ async def served(node: SiteNode) -> AsyncIterator[ApiClient]:
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     monkeypatch.setattr(replica_module.Replica.sync, "__kwdefaults__", {"timeout": 0.05})
-    monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 0.05)
     site = FakeSite()
     await site.up("mn")
     await site.commit(Submit(A, SPEC))
@@ -189,13 +189,13 @@ async def test_roles_are_reported_by_id(site: FakeSite) -> None:
 
 
 async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
-    monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 5.0)
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 5.0)
     leader, follower = site.nodes["m"], site.nodes["n"]
-    async with served(follower) as ask, background_tasks(follower.heartbeats.run()):
+    async with served(follower) as ask, background_tasks(follower.status_reporter.run()):
         assert (await ask("DELETE", "/nodes/x")).body["code"] == "not_found"
         await turns()  # an overview that is still in flight would look fresh
-        site.clock.advance(heartbeats_module.MAX_AGE_S)
+        site.clock.advance(status_reporting.MAX_AGE_S)
         leader.node_status.update(StatusReport(node=leader.me.id))
         refused = await ask("DELETE", "/nodes/m")
         assert (refused.status, refused.body["code"]) == (409, "conflict")

@@ -13,7 +13,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2_rpc.gids import paired_gid
 from ariacluster_node.state import commands as c
-from ariacluster_node.tasks import uploads
+from ariacluster_node.tasks import document_replication
 from tests.support.fakes.site import FakeSite, until
 from tests.support.servers.torrent import bencode
 from tests.unit.aria2_rpc.test_methods import RpcClient, served
@@ -145,7 +145,7 @@ async def test_folder_stands_for_files_that_cannot_be_listed(site: FakeSite, rpc
 async def test_metalink_has_a_gid_for_each_file(
     rpc: RpcClient, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], most: int, expected: list[object]
 ) -> None:
-    monkeypatch.setattr(uploads, "MAX_PARTS", most)
+    monkeypatch.setattr(document_replication, "MAX_PARTS", most)
     files = "".join(
         f'<file name="{name}"><size>{size}</size><os>{system}</os><url>http://a/{name}</url></file>'
         for name, size, system in (("a", 1, "x"), ("b", 2, "y"), ("c", 3, "x"))
@@ -245,7 +245,9 @@ async def test_error_13_has_the_path_that_is_taken(site: FakeSite, rpc: RpcClien
     assert (await rpc.call("getFiles", T))[0]["path"] == "/downloads/f.iso"
 
 
-@pytest.mark.parametrize("limit", ["aria2_rpc.bounded_response.MAX_DETAILED_BYTES", "tasks.contents.MAX_PATHS_CHARS"])
+@pytest.mark.parametrize(
+    "limit", ["aria2_rpc.bounded_response.MAX_DETAILED_BYTES", "tasks.contained_files.MAX_PATHS_CHARS"]
+)
 async def test_huge_torrent_is_listed_as_its_folder(
     site: FakeSite, rpc: RpcClient, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:

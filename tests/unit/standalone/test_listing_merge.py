@@ -10,8 +10,8 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.listing import Entry, StoredListing
 from ariacluster.domain.task_spec import GroupSpec, Selection, digest_of
 from ariacluster_node.groups.listing_merge import merge_listings
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.tasks.uploads import Documents
 
 
 class Pages(dict[str, bytes]):

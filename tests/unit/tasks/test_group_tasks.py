@@ -31,7 +31,7 @@ from ariacluster_node.state.commands import (
     WantCopy,
 )
 from ariacluster_node.storage.interface import FileRow, ManifestFile
-from ariacluster_node.tasks import contents, file_pages
+from ariacluster_node.tasks import contained_files, file_pages
 from ariacluster_node.tasks.file_pages import FileQuery
 from ariacluster_node.tasks.listings import Listings
 from tests.support.fakes.site import FakeSite
@@ -171,7 +171,7 @@ async def test_progress_is_that_of_the_delivery_once_all_files_are_downloaded() 
 
 
 async def test_aria2_clients_see_one_download_with_its_first_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(contents, "MAX_GROUP_FILES", 1)
+    monkeypatch.setattr(contained_files, "MAX_GROUP_FILES", 1)
     site = await site_with_group(entries=[Entry(path="old", url="http://h/set/old", is_dropped=True), *ENTRIES])
     node = site.leader()
     lists = TaskLists(node.replica, node.node_status, site.clock)

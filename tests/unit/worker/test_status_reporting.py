@@ -11,8 +11,8 @@ from ariacluster_node.aria2.interface import Aria2Totals
 from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker import heartbeats as heartbeats_module
-from ariacluster_node.worker.heartbeats import HALF_LIFE_S, PeakSpeed
+from ariacluster_node.worker import status_reporting
+from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until, working
 
@@ -21,11 +21,11 @@ T = TypeVar("T")
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 0.002)
-    monkeypatch.setattr(heartbeats_module, "FIRST_RETRY_S", 0.0005)
-    monkeypatch.setattr(heartbeats_module, "MAX_RETRY_S", 0.002)
-    monkeypatch.setattr(heartbeats_module, "CLOCK_INTERVAL_S", float("inf"))
-    monkeypatch.setattr(heartbeats_module, "DOUBTED_CLOCK_INTERVAL_S", float("inf"))
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 0.002)
+    monkeypatch.setattr(status_reporting, "FIRST_RETRY_S", 0.0005)
+    monkeypatch.setattr(status_reporting, "MAX_RETRY_S", 0.002)
+    monkeypatch.setattr(status_reporting, "CLOCK_INTERVAL_S", float("inf"))
+    monkeypatch.setattr(status_reporting, "DOUBTED_CLOCK_INTERVAL_S", float("inf"))
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def site() -> FakeSite:
 
 @contextlib.asynccontextmanager
 async def reporting(*nodes: SiteNode) -> AsyncIterator[None]:
-    async with background_tasks(*(node.heartbeats.run() for node in nodes)):
+    async with background_tasks(*(node.status_reporter.run() for node in nodes)):
         yield
 
 
@@ -66,11 +66,11 @@ async def test_report_reaches_leader_with_node_status(site: FakeSite, monkeypatc
 
 async def test_idle_node_measures_its_disk_less_often_unless_it_is_watched(site: FakeSite) -> None:
     (node,) = await site.up("a")
-    node.heartbeats._report = StatusReport(node=node.me.id)
+    node.status_reporter._report = StatusReport(node=node.me.id)
 
     async def reported(free: int) -> int:
         node.machine.now = msgspec.structs.replace(node.machine.now, disk_free=free)
-        return (await node.heartbeats._own_report()).disk_free
+        return (await node.status_reporter._own_report()).disk_free
 
     assert [await reported(free) for free in range(7)] == [0, 0, 0, 0, 0, 5, 5]
     node.node_status.keep_watching()
@@ -79,7 +79,7 @@ async def test_idle_node_measures_its_disk_less_often_unless_it_is_watched(site:
 
 async def test_problem_is_reported_at_once(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
         known = leader.node_status.reports()[node.me.id][0]
@@ -125,7 +125,7 @@ async def test_watched_nodes_receive_overview(site: FakeSite) -> None:
 
 
 async def test_clocks_are_compared_though_nobody_watches(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeats_module, "DOUBTED_CLOCK_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "DOUBTED_CLOCK_INTERVAL_S", 60.0)
     leader, node, third = await site.up("abc")
     for right in (leader, third):
         leader.node_status.update(StatusReport(node=right.me.id, clock=site.clock.now() + 3_600_000))
@@ -155,16 +155,16 @@ async def test_lost_stream_is_reopened(site: FakeSite) -> None:
 
 async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
     async with reporting(old, node, new):
         await until(lambda: old.node_status.view(node.me.id).online and old.node_status.view(new.me.id).online)
         site.clock.advance(1)
         site.consensus.lead(new.me.id)
         await until(lambda: new.node_status.view(node.me.id).online and new.node_status.view(old.me.id).online)
-        assert not old.heartbeats._follower_streams, "streams end with the lead"
-        assert len(new.heartbeats._follower_streams) == 2
+        assert not old.status_reporter._follower_streams, "streams end with the lead"
+        assert len(new.status_reporter._follower_streams) == 2
         site.consensus.depose()
-        await until(lambda: not new.heartbeats._follower_streams)
+        await until(lambda: not new.status_reporter._follower_streams)
         site.peers.calls.clear()
         await turns()
     assert site.peers.calls == []
@@ -172,7 +172,7 @@ async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.Mon
 
 async def test_new_leader_does_not_wait_for_slow_disk(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: old.node_status.view(node.me.id).online)
         monkeypatch.setattr(node.machine, "stats", asyncio.Event().wait)
@@ -188,14 +188,14 @@ async def test_reelected_leader_receives_reports(site: FakeSite) -> None:
         site.consensus.depose()
         site.consensus.lead(leader.me.id)
         await until(lambda: leader.node_status.view(node.me.id).online)
-        await until(lambda: {line.term for line in leader.heartbeats._follower_streams} == {site.consensus.term})
+        await until(lambda: {line.term for line in leader.status_reporter._follower_streams} == {site.consensus.term})
 
 
 async def test_only_leader_receives_reports(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with pytest.raises(NoLeader), node.heartbeats.listen():
+    with pytest.raises(NoLeader), node.status_reporter.listen():
         pass
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id), watching=True))
         assert (await soon(line.next())).nodes == ()
         site.consensus.leaseless.add(leader.me.id)
@@ -206,7 +206,7 @@ async def test_only_leader_receives_reports(site: FakeSite) -> None:
 async def test_silent_stream_ends_with_leadership(site: FakeSite) -> None:
     leader, _ = await site.up("ab")
     async with reporting(leader):
-        with leader.heartbeats.listen() as line:
+        with leader.status_reporter.listen() as line:
             waiting = asyncio.ensure_future(line.next())
             await turns()
             assert not waiting.done()
@@ -217,7 +217,7 @@ async def test_silent_stream_ends_with_leadership(site: FakeSite) -> None:
 
 async def test_streams_end_with_node(site: FakeSite) -> None:
     [leader] = await site.up("a")
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         async with reporting(leader):
             await until(lambda: leader.node_status.view(leader.me.id).online)
         with pytest.raises(NoLeader):
@@ -227,7 +227,7 @@ async def test_streams_end_with_node(site: FakeSite) -> None:
 async def test_slow_reader_gets_latest_overview(site: FakeSite) -> None:
     leader, node, third = await site.up("abc")
     own = StatusReport(node=node.me.id)
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         for number in range(5):
             leader.node_status.update(StatusReport(node=third.me.id, cpu=float(number)))
             line.receive(ReportFrame(own, watching=True))
@@ -243,7 +243,7 @@ async def test_slow_reader_gets_latest_overview(site: FakeSite) -> None:
 
 async def test_node_asks_again_only_after_answer(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     _, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr(status_reporting.LeaderStream, "next", lambda _: asyncio.Event().wait())
     node.node_status.keep_watching()
     async with reporting(node):
         await until(lambda: len(site.peers.frames) >= 5)
@@ -252,7 +252,7 @@ async def test_node_asks_again_only_after_answer(site: FakeSite, monkeypatch: py
 
 async def test_unwatched_node_receives_no_overview(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id)))
         waiting = asyncio.ensure_future(line.next())
         await turns()
@@ -262,7 +262,7 @@ async def test_unwatched_node_receives_no_overview(site: FakeSite) -> None:
 
 async def test_report_before_leaders_first_round_counts(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id)))
         site.clock.advance(1)
         leader.node_status.set_leading(leader.replica.is_active_leader)
@@ -272,13 +272,13 @@ async def test_report_before_leaders_first_round_counts(site: FakeSite) -> None:
 async def test_disconnected_node_is_offline_until_it_reconnects(site: FakeSite) -> None:
     leader, node = await site.up("ab")
     with contextlib.ExitStack() as later:
-        with leader.heartbeats.listen() as line:
+        with leader.status_reporter.listen() as line:
             line.receive(ReportFrame(StatusReport(node=node.me.id)))
-            again = later.enter_context(leader.heartbeats.listen())
+            again = later.enter_context(leader.status_reporter.listen())
             again.receive(ReportFrame(StatusReport(node=node.me.id)))
         assert leader.node_status.view(node.me.id).online, "the other stream is open"
     assert not leader.node_status.view(node.me.id).online
-    with leader.heartbeats.listen():
+    with leader.status_reporter.listen():
         assert not leader.node_status.view(node.me.id).online, "it has not reported"
 
 
@@ -286,7 +286,7 @@ async def test_disconnected_node_is_offline_until_it_reconnects(site: FakeSite) 
 async def test_report_on_another_node_is_refused(site: FakeSite, nodes: tuple[str, ...]) -> None:
     [leader] = await site.up("a")
     *accepted, refused = nodes
-    with leader.heartbeats.listen() as line:
+    with leader.status_reporter.listen() as line:
         for node in accepted:
             line.receive(ReportFrame(StatusReport(node=node)))
         with pytest.raises(InvalidInput):
@@ -297,37 +297,37 @@ async def test_refresh_waits_for_an_overview(site: FakeSite) -> None:
     leader, node, third = await site.up("abc")
     leader.node_status.update(StatusReport(node=third.me.id))
     async with reporting(node):
-        await node.heartbeats.refresh()
+        await node.status_reporter.refresh()
         assert node.node_status.view(third.me.id).online
         assert node.node_status.is_watched
 
 
 async def test_refresh_uses_open_stream(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node, third = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
         for turn in range(3):
-            site.clock.advance(heartbeats_module.MAX_AGE_S)
+            site.clock.advance(status_reporting.MAX_AGE_S)
             leader.node_status.update(StatusReport(node=third.me.id, cpu=float(turn)))
-            await node.heartbeats.refresh()
+            await node.status_reporter.refresh()
             assert node.node_status.reports()[third.me.id][0].cpu == turn
     assert site.peers.calls == [("report_stream", leader.api_address)]
 
 
 async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
-    term, speak = site.consensus.term, heartbeats_module.LeaderStream.next
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
+    term, speak = site.consensus.term, status_reporting.LeaderStream.next
 
-    async def mute_at_first(line: heartbeats_module.LeaderStream) -> Overview:
+    async def mute_at_first(line: status_reporting.LeaderStream) -> Overview:
         return await asyncio.Future() if line.term == term else await speak(line)
 
-    monkeypatch.setattr(heartbeats_module.LeaderStream, "next", mute_at_first)
+    monkeypatch.setattr(status_reporting.LeaderStream, "next", mute_at_first)
     async with reporting(old, node):
         await until(lambda: bool(site.peers.frames))
         new.node_status.update(StatusReport(node=new.me.id, cpu=7.0))
-        looking = asyncio.ensure_future(node.heartbeats.refresh())
+        looking = asyncio.ensure_future(node.status_reporter.refresh())
         await until(lambda: site.peers.frames[-1].watching)
         site.consensus.lead(new.me.id)
         async with asyncio.timeout(5):
@@ -337,12 +337,12 @@ async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch:
 
 async def test_refresh_does_not_wait_for_closed_stream(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
-    monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 60.0)
-    monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr(status_reporting, "REPORT_INTERVAL_S", 60.0)
+    monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(status_reporting.LeaderStream, "next", lambda _: asyncio.Event().wait())
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
-        looking = asyncio.ensure_future(node.heartbeats.refresh())
+        looking = asyncio.ensure_future(node.status_reporter.refresh())
         await until(lambda: site.peers.frames[-1].watching)
         assert not looking.done()
         site.peers.unreachable.add(leader.api_address)
@@ -359,27 +359,27 @@ async def test_leader_knows_whether_node_vanished_or_shut_down(site: FakeSite, s
         await until(lambda: leader.node_status.view(node.me.id).online)
         assert not leader.node_status.view(node.me.id).vanished
     if shuts_down:
-        await node.heartbeats.report_stop()
+        await node.status_reporter.report_stop()
     await until(lambda: not leader.node_status.view(node.me.id).online)
     assert leader.node_status.view(node.me.id).vanished is not shuts_down
 
 
 async def test_refresh_ends_if_leader_is_silent(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     _, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(status_reporting.LeaderStream, "next", lambda _: asyncio.Event().wait())
     async with asyncio.timeout(5), reporting(node):
-        await node.heartbeats.refresh()
-        monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 60.0)
-        await node.heartbeats.refresh()  # the next one does not wait for it again
+        await node.status_reporter.refresh()
+        monkeypatch.setattr(status_reporting, "REFRESH_TIMEOUT_S", 60.0)
+        await node.status_reporter.refresh()  # the next one does not wait for it again
         site.consensus.depose()
         site.clock.advance(60)
-        await node.heartbeats.refresh()
+        await node.status_reporter.refresh()
 
 
 async def test_leader_is_always_fresh(site: FakeSite) -> None:
     [leader] = await site.up("a")
-    await leader.heartbeats.refresh()
+    await leader.status_reporter.refresh()
     assert site.peers.calls == []
 
 
@@ -410,7 +410,7 @@ def test_peak_halves_in_half_life() -> None:
 async def test_heartbeats_stop_when_cancelled_as_the_stream_breaks(site: FakeSite, delay: int) -> None:
     """Both happen at once in a merge. A node whose heartbeats go on never leaves its old cluster."""
     leader, node = await site.up("ab")
-    running = asyncio.create_task(node.heartbeats.run())
+    running = asyncio.create_task(node.status_reporter.run())
     await until(lambda: leader.node_status.view(node.me.id).online)
     site.peers.disconnect(leader.api_address)
     await turns(delay)

@@ -19,7 +19,7 @@ from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode
 from ariacluster_node.peers.status_report import Progress, StatusReport
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker.heartbeats import LeaderStream
+from ariacluster_node.worker.status_reporting import LeaderStream
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 from tests.support.peer_http import client_context, peer_client, served, session_as
 
@@ -106,7 +106,7 @@ async def test_follower_refuses_the_stream(way: Way) -> None:
 
 
 async def test_stream_ends_with_leadership(way: Way) -> None:
-    async with background_tasks(way.a.heartbeats.run()), way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with background_tasks(way.a.status_reporter.run()), way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         coming = asyncio.ensure_future(stream.receive())
@@ -132,20 +132,20 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
     async with way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
-        await until(lambda: len(way.a.heartbeats._follower_streams) == 1)
+        await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
         await way.cut("a")
         with pytest.raises(Unavailable):
             await asyncio.wait_for(stream.receive(), 5)
         with pytest.raises(Unavailable):
             await stream.send(report_of(way.b))
-    await until(lambda: not way.a.heartbeats._follower_streams)
+    await until(lambda: not way.a.status_reporter._follower_streams)
 
 
 async def test_leader_notices_a_closed_stream(way: Way) -> None:
     async with way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
-        await until(lambda: len(way.a.heartbeats._follower_streams) == 1)
-    await until(lambda: not way.a.heartbeats._follower_streams)
+        await until(lambda: len(way.a.status_reporter._follower_streams) == 1)
+    await until(lambda: not way.a.status_reporter._follower_streams)
 
 
 async def test_unreachable_address_fails(way: Way) -> None:
@@ -233,7 +233,7 @@ async def test_certificate_is_checked_before_the_upgrade(leader: tuple[SiteNode,
             assert refused.value.status == 403
         with pytest.raises(aiohttp.ClientConnectionError):
             await outsider.ws_connect(url, ssl=client_context("stranger"))
-    assert not node.heartbeats._follower_streams
+    assert not node.status_reporter._follower_streams
 
 
 async def test_plain_http_request_is_refused(leader: tuple[SiteNode, str], session: aiohttp.ClientSession) -> None:
@@ -308,8 +308,8 @@ async def test_unresponsive_node_is_detected(
     monkeypatch.setattr(peers_module, "HEARTBEAT_S", 0.05)
     async with session.ws_connect(url, autoping=False) as mute:
         await mute.send_bytes(encode(report_of(node)))
-        await until(lambda: len(node.heartbeats._follower_streams) == 1)
-        await until(lambda: not node.heartbeats._follower_streams)
+        await until(lambda: len(node.status_reporter._follower_streams) == 1)
+        await until(lambda: not node.status_reporter._follower_streams)
 
 
 async def test_ping_on_closed_connection_ends_the_stream(

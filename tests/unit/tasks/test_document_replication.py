@@ -12,7 +12,7 @@ from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.aria2.document_file import GZIP, file_of
 from ariacluster_node.state.commands import Assign, Remove, Start
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.tasks import uploads
+from ariacluster_node.tasks import document_replication
 from tests.support.fakes.site import FakeSite, SiteNode, until, working
 from tests.support.servers.torrent import bencode
 
@@ -191,7 +191,7 @@ async def test_document_needs_majority(site: FakeSite, node: SiteNode) -> None:
 async def test_missing_document_is_fetched_and_unused_one_deleted(
     site: FakeSite, node: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(uploads, "CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(document_replication, "CHECK_INTERVAL_S", 0.01)
     other = site.nodes["a"]
     blocker = other.settings.data_folder / "documents"
     blocker.touch()  # a file in place of the folder makes every write fail
@@ -201,10 +201,10 @@ async def test_missing_document_is_fetched_and_unused_one_deleted(
         blocker.unlink()
         await until(lambda: digest(TORRENT) in stored(other))
         await site.commit(Remove(task.id))
-        site.clock.advance(uploads.KEEP_UNUSED_S - 1)
+        site.clock.advance(document_replication.KEEP_UNUSED_S - 1)
         await until(lambda: all(digest(TORRENT) in n.documents._unneeded_since for n in site.nodes.values()))
         assert all(stored(n) for n in site.nodes.values())
-        site.clock.advance(uploads.KEEP_UNUSED_S + 1)
+        site.clock.advance(document_replication.KEEP_UNUSED_S + 1)
         await until(lambda: not any(stored(n) for n in site.nodes.values()))
 
 

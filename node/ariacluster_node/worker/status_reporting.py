@@ -158,7 +158,7 @@ class LeaderStream:
         self._wake.set()
 
 
-class Heartbeats:
+class StatusReporter:
     """Sends this node's reports to the leader, or receives those of the others if this node is the leader."""
 
     def __init__(
