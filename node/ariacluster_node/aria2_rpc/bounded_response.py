@@ -11,54 +11,73 @@ from ariacluster_node.aria2_rpc.methods import MULTICALL, READING, URIS, Aria2Me
 from ariacluster_node.aria2_rpc.tell_status import LazyList, Struct
 
 MAX_CALLS = 10_000
-"""Calls of one request, over all its batches and multicalls: as many as a batch of the REST API has tasks."""
+"""Limit of the calls in one request, over all its batches and multicalls. A batch of the REST API has the same limit."""
 
 MAX_BYTES = 16 * 1024 * 1024
 """Size limit of a response."""
 
 MAX_DETAILED_BYTES = MAX_BYTES - 2 * 1024 * 1024
-"""Lists that would end after this are summarized, so that a huge torrent leaves room for the other downloads."""
+"""Size of a response from which a torrent's list of files is replaced by one summary entry.
+
+Otherwise one huge torrent would leave no room for the other downloads.
+"""
 
 MAX_WORK_S = 2.0
-"""Processor time for calls that change nothing, after which no further call starts. The size limit is not enough: looking up an
-abbreviated GID, for example, reads all tasks."""
+"""CPU time that one request may spend on reading calls. After that, its remaining calls get an error.
+
+The size limit is not enough: looking up an abbreviated GID, for example, reads all tasks.
+"""
 
 RESERVED_BYTES = 320
 """Part of the budget that is set aside for each call, so that there is room for its error."""
 
 MIN_ITEM_BYTES = 128
-"""An item of a list counts at least this much. It takes time to describe a task, even if the client asks for no key of it."""
+"""Each item of a list uses up at least this much of the response's size limit.
 
-FREE_VALUES, VALUE_BYTES = 1_000, 64
-"""Each value beyond the free ones counts as this much memory. Small requests are always decoded, so that errors have an id."""
+It takes time to describe a task, even if the client asks for none of its keys.
+"""
+
+FREE_VALUES = 1_000
+"""Number of JSON values in a request that don't count against the client's memory quota.
+
+A small request is therefore always decoded, so that an error can carry the request's id.
+"""
+
+VALUE_BYTES = 64
+"""Estimated memory of one decoded JSON value."""
 
 TURN_S = 0.005
-"""Time after which a response lets the event loop do other work."""
+"""Time for which a response may occupy the event loop before it lets other work run."""
 
 TOO_MANY_CALLS = "The request has too many calls. Split it."
 
 
 class Delimiters(NamedTuple):
+    """The bytes that are written before and after a value, such as `[` and `]`."""
+
     start: bytes
     end: bytes
 
 
 class Syntax(NamedTuple):
-    """The encoding of JSON-RPC or XML-RPC. `member` has `%s` for the name. `fault`: returns an error as an item of a
-    multicall's result."""
+    """The way in which JSON-RPC or XML-RPC encodes a response, so that `Response` can write either piece by piece."""
 
     encode: Callable[[Any], bytes]
+    """Encodes a whole value."""
     array: Delimiters
     struct: Delimiters
     member: Delimiters
+    """Surrounds one member of a struct. Its `start` has `%s` for the name."""
     separator: bytes
+    """Stands between two items of an array, and between two members of a struct."""
     fault: Callable[[RpcError], dict[str, Any]]
+    """Converts an error to the struct that stands for it in a multicall's result."""
 
 
 class Response:
     """The response to one request. Once the budget is used up, the remaining calls are not run and get an error.
 
-    `take_memory`: counts bytes against the client's share of all requests in progress; raises `Overloaded`.
+    `take_memory` charges bytes to the client's memory quota, and raises `Overloaded` if the quota is used up.
     """
 
     def __init__(
@@ -70,17 +89,22 @@ class Response:
         self._syntax = syntax
         self._take_memory = take_memory
         self._taken = 0
+        """Bytes of the body that were charged to the client's memory quota."""
         self._calls = 0
         self._reserved = 0
-        """Bytes that count in addition to the body."""
+        """Bytes that count against `MAX_BYTES` besides the body: room for errors, and the padding of small items."""
         self._refusal = ""
+        """The error message for all further calls, once the budget is used up."""
         self._work_s = 0.0
         self._paused_s = 0.0
-        """Processor time that others used during pauses."""
+        """CPU time that other work used while this response was paused. It does not count against `MAX_WORK_S`."""
         self._turn_began = time.monotonic()
 
     def hold_values(self, values: int) -> None:
-        """Count the memory of the decoded request, which stays until the response is complete. Raises `RpcError`."""
+        """Charge the memory of the decoded request, which has this many JSON values, to the client's quota.
+
+        Raises `RpcError` if the quota is used up.
+        """
         if values > FREE_VALUES:
             try:
                 self._take_memory((values - FREE_VALUES) * VALUE_BYTES)
@@ -88,7 +112,7 @@ class Response:
                 raise RpcError(error.detail) from None
 
     def reserve(self, calls: int, extra_bytes: int = 0) -> None:
-        """Set aside room for calls before any of them runs. Raises `RpcError`."""
+        """Set aside room in the response for the errors of these calls, before any of them runs. Raises `RpcError`."""
         self._count_calls(calls)
         self._reserved += calls * RESERVED_BYTES + extra_bytes
         self._check_budget()
@@ -113,7 +137,8 @@ class Response:
         if self._work_s > MAX_WORK_S:
             raise RpcError(TOO_MANY_CALLS)
         self._count_calls(self._methods.cost_of(call.name) - 1)
-        began, has_changed = time.thread_time() - self._paused_s, False
+        began = time.thread_time() - self._paused_s
+        has_changed = False
         try:
             await self._add_value(await self._methods.call(call, self._caller))
             has_changed = not call.name.startswith(READING)
@@ -122,7 +147,7 @@ class Response:
                 self._work_s += time.thread_time() - self._paused_s - began
 
     async def _add_multicall(self, call: Call) -> None:
-        """Write each result in a list, or the error as a struct."""
+        """Run the calls of a `system.multicall`. Like aria2, wrap each result in a list, and write each error as a struct."""
         [calls] = check_parameters(call.parameters, (URIS,))
         self.reserve(len(calls))
         syntax = self._syntax
@@ -155,11 +180,13 @@ class Response:
             self.body += syntax.struct.end
         else:
             self.body += syntax.encode(value)
-        # Check only after structs. Methods that change something return none, so their success never turns into an error.
+        # The budget is checked only after a struct. A method that changes something never returns a struct, so a change that
+        # has succeeded is never reported as an error.
         if isinstance(value, dict):
             self._check_budget()
 
     def _items_of(self, items: LazyList) -> Iterable[Struct]:
+        """Return the items of a list, or only its summary if the whole list would make the response too large."""
         if summary := items.summary:
             size = summary.length * max(MIN_ITEM_BYTES, len(self._syntax.encode(summary.item))) + summary.size
             if len(self.body) + self._reserved + size > MAX_DETAILED_BYTES:
@@ -174,17 +201,19 @@ class Response:
     def _check_budget(self) -> None:
         if len(self.body) + self._reserved > MAX_BYTES:
             self._refusal = TOO_LARGE
-        # Memory is counted when the body has grown by 5 %: doing so for each item takes a quarter of a list's time.
-        if not self._refusal and (more := len(self.body) - self._taken) > self._taken // 20:
-            self._taken += more
+        # Memory is charged only when the body has grown by 5 %, because charging each item takes a quarter of a list's time.
+        growth = len(self.body) - self._taken
+        if not self._refusal and growth > self._taken // 20:
+            self._taken += growth
             try:
-                self._take_memory(more)
+                self._take_memory(growth)
             except Overloaded as error:
                 self._refusal = error.detail
         if self._refusal:
             raise RpcError(self._refusal)
 
     async def _pause(self) -> None:
+        """Let other work run on the event loop, if this response has occupied it for `TURN_S`."""
         if time.monotonic() - self._turn_began > TURN_S:
             began = time.thread_time()
             async with self._methods.turn:

@@ -1,6 +1,7 @@
 """Translate between the paths of aria2 clients and those in the download folder.
 
-The download folder has several names. A task keeps the client's spelling, because programs compare it with their own.
+Clients know the download folder as `/downloads`, by its real path on a node, or by a path from the setting `path_aliases`.
+A task keeps the client's spelling, because programs such as Sonarr compare it with the path that they have sent.
 """
 
 import posixpath
@@ -16,13 +17,17 @@ from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState
 
 ROOT = "/downloads"
-"""The name of the download folder in every cluster."""
+"""The path under which clients can always name the download folder, wherever it really is."""
 
-_UNSET, _DEFAULT = ClientPaths(root=ROOT), ClientPaths(root=ROOT, dir=ROOT)
+_UNSET = ClientPaths(root=ROOT)
+_DEFAULT = ClientPaths(root=ROOT, dir=ROOT)
 
 
 def resolve(path: str, state: ClusterState) -> ClientPaths:
-    """Find a client's folder in the download folder. Raises `RpcError` if it is elsewhere, or `InvalidInput`."""
+    """Map the `dir` that a client has sent to a place in the download folder.
+
+    Raises `RpcError` if the path is outside the download folder, and `InvalidInput` if it is not a valid folder.
+    """
     if len(path) > MAX_PATH_CHARS:
         raise InvalidInput("input.long_folder", most=MAX_PATH_CHARS, field="dir")
     real = (member.download_folder for member in state.members.values() if member.download_folder)
@@ -30,9 +35,10 @@ def resolve(path: str, state: ClusterState) -> ClientPaths:
     parts = _parts(path)
     if not is_absolute(path) and parts[:1] not in ([".."], ["~"]):
         return _below(ROOT, parts, path)
-    for root in sorted(roots, key=len, reverse=True):  # one may lie in another
+    # The longest root is tried first, because one root may lie inside another.
+    for root in sorted(roots, key=len, reverse=True):
         start = _parts(root)
-        fold = str if root.startswith("/") else str.lower  # Windows ignores the case
+        fold = str if root.startswith("/") else str.lower  # Paths of Windows are not case-sensitive.
         if list(map(fold, parts[: len(start)])) == list(map(fold, start)):
             return _below(root, parts[len(start) :], path)
     raise RpcError(
@@ -42,28 +48,39 @@ def resolve(path: str, state: ClusterState) -> ClientPaths:
 
 
 def _below(root: str, names: Sequence[str], spelling: str) -> ClientPaths:
-    """Return the folder with these names, cleaned up: programs make them from titles. If the client's spelling doesn't lead
-    there, it reads back one that does."""
+    """Return the folder that the path segments `names` lead to below `root`.
+
+    Invalid characters are replaced instead of refused, because programs make folder names from titles. The client's own
+    `spelling` of the path is kept only if it really leads to that folder.
+    """
     wanted = "/".join(name for name in names if name != ".")
     folder = validate_folder(output_path(f"_{wanted}" if wanted.startswith("~") else wanted, "dir"), "dir")
-    is_true = folder == wanted and not (spelling.startswith("/") and "\\" in spelling)
-    return ClientPaths(root=root, dir=spelling if is_true else _join(root, folder), folder=folder)
+    has_unix_backslash = spelling.startswith("/") and "\\" in spelling
+    is_spelling_valid = folder == wanted and not has_unix_backslash
+    return ClientPaths(root=root, dir=spelling if is_spelling_valid else _join(root, folder), folder=folder)
 
 
 def names_its_files(urls: Sequence[str], options: Mapping[str, str]) -> bool:
-    """Return whether `out` doesn't apply, because the download is the content of a torrent or Metalink."""
+    """Return whether the download is a torrent or Metalink, which names its own files, so that `out` does not apply."""
     return not urls or is_followed(urls[0], options)
 
 
 def path_fields(
     options: Mapping[str, str], state: ClusterState, task: Task | None = None, *, has_names: bool
 ) -> tuple[dict[str, Any], ClientPaths | None]:
-    """Return the fields `dir` and `out` for a client's options, and their spelling. `task`: the one that they change.
-    `has_names`: see `names_its_files`."""
+    """Convert a client's options `dir` and `out` to the fields of a task, and return these with the client's spelling.
+
+    `task` is the task that the options change, or None for a new one. `has_names` is the result of `names_its_files`.
+    """
     dir = options.get("dir") or ("" if task else state.settings.rpc_options.get("dir", ""))
     if not dir and "out" not in options:
         return {}, None
-    paths = resolve(dir, state) if dir else _paths_of(task.spec) if task else _UNSET
+    if dir:
+        paths = resolve(dir, state)
+    elif task:
+        paths = _paths_of(task.spec)
+    else:
+        paths = _UNSET
     out = options.get("out", path_options(task).get("out", "") if task else "")
     subfolder, _, name = ("" if has_names else output_path(out, "out")).rpartition("/")
     fields: dict[str, Any] = {"dir": "/".join(filter(None, (paths.folder, subfolder)))}
@@ -80,15 +97,20 @@ def path_options(task: Task) -> dict[str, str]:
 
 
 def client_dir(task: Task) -> str:
-    """Return the task's `dir` as clients see it: as they have set it, unless the disk has refused that name."""
+    """Return the task's `dir` as clients see it.
+
+    That is the path that the client has set, unless the disk has refused that name and the files are in a renamed folder.
+    """
     paths = _paths_of(task.spec)
     if paths.folder and (files := task.files_in()) and not files[0].path.startswith(f"{paths.folder}/"):
-        return _join(paths.root, "/".join(files[0].path.split("/")[:-1][: paths.folder.count("/") + 1]))
+        depth = paths.folder.count("/") + 1
+        real_folders = files[0].path.split("/")[:-1]
+        return _join(paths.root, "/".join(real_folders[:depth]))
     return paths.dir
 
 
 def client_path(task: Task, path: str) -> str:
-    """Return a file of the task as clients see it. `path` is relative to the download folder."""
+    """Convert the path of a task's file, relative to the download folder, to the absolute path that clients see."""
     paths = _paths_of(task.spec)
     start = paths.folder and f"{paths.folder}/"
     return _join(paths.dir, path[len(start) :]) if path.startswith(start) else _join(paths.root, path)
@@ -103,12 +125,18 @@ def _paths_of(spec: TaskSpec) -> ClientPaths:
 
 
 def _join(folder: str, path: str) -> str:
-    """Like aria2, add a slash even after another one: Cloudreve cuts off the folder and one more character."""
+    """Join two paths with a slash, even if `folder` already ends with one.
+
+    aria2 does the same, and Cloudreve relies on it: it cuts off the folder and one more character.
+    """
     return f"{folder}/{path}" if path else folder
 
 
 def _parts(path: str) -> list[str]:
-    """Return the names in a path without `.` and `..`, as far as possible. An absolute one starts with "" or its drive."""
+    """Split a Unix or Windows path into its segments, with `.` and `..` resolved as far as possible.
+
+    The first segment of an absolute path is "" or its drive.
+    """
     if is_absolute(path := path.replace("\\", "/")):
         drive, _, rest = path.partition("/")
         return [drive, *filter(None, posixpath.normpath(f"/{rest}").split("/"))]

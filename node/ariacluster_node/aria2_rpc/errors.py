@@ -10,6 +10,7 @@ REMOVED = 31
 """aria2's error code of a download that a user removed."""
 
 TOO_OFTEN_NOT_FOUND = 4
+"""aria2's error code of a download that has reached `max-file-not-found`."""
 
 _CODES = {
     retry.RANGE_MISMATCH: retry.CANNOT_RESUME,
@@ -18,7 +19,10 @@ _CODES = {
     retry.NEEDS_FTPS: retry.FTP_REFUSED,
     retry.FILE_SYSTEM_LIMIT: retry.IO_ERROR,
 }
-"""aria2's nearest codes for the node's own. It has 1 for the others, such as a refused connection or a TLS error."""
+"""The closest aria2 error code for each code that only the node has.
+
+All other codes of the node become 1, which aria2 also uses for a refused connection or a TLS error.
+"""
 
 _WORDS = {
     retry.TIMEOUT: "Timeout.",
@@ -35,17 +39,18 @@ _WORDS = {
     retry.UNTRUSTED_CERTIFICATE: "SSL/TLS handshake failure: {detail}",
     retry.TLS_MISMATCH: "SSL/TLS handshake failure: {detail}",
 }
-"""The messages of aria2 1.37 for errors that the node finds in its place. Programs search for these words."""
+"""aria2 1.37's own message for each error that the node detects instead of aria2. Programs search for these words."""
 
 _BROKEN_RESPONSES = {"detail.closed": "Got EOF from the server.", "detail.malformed": "Bad Status-Line"}
+"""aria2's messages for a response that ends early or is not HTTP, by the gateway's code for the fault."""
 TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
 
 MAX_MESSAGE_CHARS = 1_000
-"""Error messages repeat parameters, which can have any length."""
+"""Length at which an error message is cut. Messages repeat parameters, which can have any length."""
 
 
 class RpcError(Exception):
-    """An error with aria2's message. `code`: 1 for errors of methods, otherwise as JSON-RPC 2.0 defines it."""
+    """An error that is sent to the RPC client. `code` is 1 if a method has failed, and else a code of JSON-RPC 2.0."""
 
     def __init__(self, message: str, code: int = 1) -> None:
         super().__init__(message)
@@ -54,12 +59,15 @@ class RpcError(Exception):
 
     @property
     def http_status(self) -> int:
-        """The HTTP status of aria2's response."""
+        """The HTTP status with which aria2 sends this error."""
         return {1: 400, -32600: 400}.get(self.code, 500)
 
 
 class RpcUnavailable(RpcError):
-    """The cluster can't answer now. aria2 has no such error; its status 400 would tell clients not to try again."""
+    """The cluster can't answer right now, for example during an election.
+
+    It is sent with status 503, because aria2's usual 400 would tell clients not to try again.
+    """
 
     @property
     def http_status(self) -> int:
@@ -67,7 +75,7 @@ class RpcUnavailable(RpcError):
 
 
 def error_fields(task: Task) -> dict[str, str]:
-    """Return `errorCode` and `errorMessage` for `tellStatus`, as far as the task has them."""
+    """Return `errorCode` and `errorMessage` for `tellStatus`. A task that will be retried has only a message."""
     last = task.failures[-1] if task.failures else None
     if task.state is TaskState.FAILED:
         code, text = _describe(task, last, task.reason or last.message) if last else (1, to_text(task.reason))
@@ -76,20 +84,31 @@ def error_fields(task: Task) -> dict[str, str]:
         return {"errorCode": str(REMOVED if task.state is TaskState.CANCELED else 0), "errorMessage": ""}
     if task.state is TaskState.DELIVERING:
         return next(({"errorMessage": to_text(copy.error)} for copy in task.copies if copy.error), {})
-    # A task that waits in a node's queue has the number of its next attempt already.
-    if last and {TaskState.PENDING: last.attempt, TaskState.QUEUED: last.attempt + 1}.get(task.state) == task.attempt:
-        return {"errorMessage": _describe(task, last, last.message)[1]}  # clients take a code for the end
+    if last and _waits_after(task, last):
+        # There is no `errorCode`, because clients would conclude that the download has ended.
+        return {"errorMessage": _describe(task, last, last.message)[1]}
     return {}
 
 
+def _waits_after(task: Task, failure: Failure) -> bool:
+    """Return whether the task waits for the attempt that directly follows this failure."""
+    if task.state is TaskState.QUEUED:
+        # A task that waits in a node's queue has the number of its next attempt already.
+        return task.attempt == failure.attempt + 1
+    return task.state is TaskState.PENDING and task.attempt == failure.attempt
+
+
 def _describe(task: Task, failure: Failure, reason: str) -> tuple[int, str]:
-    """Return aria2's code, and its message followed by `reason`, which says more."""
-    (code, words), text = _as_in_aria2(task, failure), to_text(reason)
-    code = code if 0 < code <= LAST_ERROR_CODE else _CODES.get(code, retry.UNKNOWN_ERROR)
+    """Return aria2's error code for a failure, and aria2's message followed by our more detailed `reason`."""
+    code, words = _as_in_aria2(task, failure)
+    text = to_text(reason)
+    if not 0 < code <= LAST_ERROR_CODE:
+        code = _CODES.get(code, retry.UNKNOWN_ERROR)
     return code, text if text.startswith(words) else f"{words.removesuffix('.')}. {text}"
 
 
 def _as_in_aria2(task: Task, failure: Failure) -> tuple[int, str]:
+    """Return the error code and the message that aria2 itself would report for this failure."""
     code, details = failure.code, retry.details_of(failure.message)
     detail = str(details.get("detail") or details.get("reason") or "unknown")
     if code == retry.NOT_FOUND and retry.not_found_left(task) == 0:
@@ -99,7 +118,7 @@ def _as_in_aria2(task: Task, failure: Failure) -> tuple[int, str]:
     if "status" in details and code not in (retry.NOT_FOUND, retry.LOGIN_FAILED):
         words = f"The response status is not successful. status={details['status']}"
         return code if code == retry.OVERLOADED else retry.BAD_RESPONSE, words
-    if detail == "detail.timeout":  # also while connecting
+    if detail == "detail.timeout":  # aria2 reports a timeout while connecting in the same way.
         return retry.TIMEOUT, _WORDS[retry.TIMEOUT]
     if detail in _BROKEN_RESPONSES:
         return retry.UNKNOWN_ERROR, _BROKEN_RESPONSES[detail]

@@ -25,29 +25,34 @@ LIMITS = {
     "max-overall-download-limit": "speed_limit",
     "max-overall-upload-limit": "upload_limit",
 }
-"""Options that are cluster settings, with their names there."""
+"""The name of the cluster setting for each global option of aria2 that is one."""
 
 MAX_LIMIT = 2**50
-"""aria2 accepts larger numbers than the settings do."""
+"""Larger limits are lowered to this value, because aria2 accepts larger numbers than the cluster settings do."""
 
 PROXIES = ("all-proxy", "ftp-proxy", "http-proxy", "https-proxy")
 
 RESERVED_BYTES = 4 * 1024
-"""Room in a task for its paths and its document."""
+"""Part of a task's size limit that the list of trackers must leave for the task's paths and its torrent's details."""
 
-_DEFAULTS = {name: one.default for name, one in OPTIONS.items() if one.default and one.scope in (GLOBAL, PROCESS)}
+_DEFAULTS = {
+    name: option.default for name, option in OPTIONS.items() if option.default and option.scope in (GLOBAL, PROCESS)
+}
 
 
 class GlobalOptions:
+    """Show and change aria2's global options, which the cluster keeps in its settings, and apply them to new downloads."""
+
     def __init__(self, services: Services) -> None:
-        self._replica, self._settings = services.replica, services.settings
+        self._replica = services.replica
+        self._settings = services.settings
 
     def show(self) -> dict[str, str]:
         """Return the answer to `getGlobalOption`."""
         return _DEFAULTS | with_defaults(self._settings.show().rpc_options) | self._limits()
 
     def _limits(self) -> dict[str, str]:
-        """Return the limits of the cluster, or else the sums over its nodes."""
+        """Return aria2's three global limits. Where the cluster has set none, return the sum of the nodes' own limits."""
         settings = self._replica.state.settings
         nodes = self._replica.state.members.values()
         downloads = [node.limits.download_limit for node in nodes]
@@ -59,8 +64,9 @@ class GlobalOptions:
         }
 
     async def change(self, options: Mapping[str, str]) -> None:
-        """Change all of these normalized options, or none."""
-        unchanged = self.show() if is_copy(options) else {}  # a sum must not become a limit
+        """Change the global options, for `changeGlobalOption`. If one of them is invalid, none is changed."""
+        # If a client sends back all options, the sum of the nodes' limits that it was shown must not become a cluster limit.
+        unchanged = self.show() if is_copy(options) else {}
         changes = {
             name: value or None for name, value in to_changes(options).items() if options[name] != unchanged.get(name)
         }
@@ -71,11 +77,12 @@ class GlobalOptions:
         limits = {field: min(int(options[name] or 0), MAX_LIMIT) for name, field in LIMITS.items() if name in changes}
 
         def apply(stored: dict[str, str]) -> dict[str, str]:
-            # A form sends one option at a time, so a login may come before its proxy.
-            first = {name: value for name in PROXIES if name not in stored and (value := changes.get(name))}
-            login = {name: value for name, value in stored.items() if name.startswith(tuple(first))}
+            # A form sends one option at a time, so a proxy's login may have been stored before the proxy itself.
+            new_proxies = tuple(name for name in PROXIES if name not in stored and changes.get(name))
+            login = {name: value for name, value in stored.items() if name.startswith(new_proxies)}
             merged = _for_downloads(_merge(stored, {**login, **changes}))
-            validate_task(urls=[PLACEHOLDER], **task_fields(merged, has_checksums=True))  # or every download would fail
+            # An invalid global option would make every later download fail, so it is refused now.
+            validate_task(urls=[PLACEHOLDER], **task_fields(merged, has_checksums=True))
             return merged
 
         await self._settings.change_rpc_options(apply, **limits)
@@ -83,19 +90,24 @@ class GlobalOptions:
     def add_to(
         self, options: Mapping[str, str], urls: Sequence[str], *, is_admin: bool, is_retry: bool
     ) -> dict[str, str]:
-        """Return the options of a new download with the global ones. `is_retry`: it has the secrets of another download."""
+        """Merge the global options into those of a new download.
+
+        `is_retry` says that the download repeats an earlier one, and has taken over its secrets.
+        """
         stored, changes = _for_downloads(self._settings.rpc_options()), to_changes(options)
-        if not is_admin:  # anybody who adds a link to their own server can read the logins and headers that it gets
+        if not is_admin:
+            # Otherwise the sender could add a link to their own server, and read the stored logins and headers there.
             stored = public_options(stored)
-        if is_retry:  # its secrets are bound to the trackers that it had
+        if is_retry:
+            # The secrets of the earlier download may only go to the trackers that it had.
             stored.pop("bt-tracker", None)
-        if "header" in changes:  # as in aria2, headers add up
+        if "header" in changes:  # As in aria2, the download's headers are added to the global ones.
             own = [line for line in header_lines(changes["header"]) if not line.endswith(f": {REDACTED}")]
             shared = (display_option("header", line) for line in header_lines(stored.get("header")))
             changes["header"] = "\n".join((*shared, *own)) or None
         merged = _merge(stored, changes)
         if trackers := merged.pop("bt-tracker", ""):
-            used = len(msgspec.json.encode((urls, merged))) * 4 // 3  # encryption adds a third
+            used = len(msgspec.json.encode((urls, merged))) * 4 // 3  # Encryption adds a third.
             merged["bt-tracker"] = shorten_trackers(trackers, max(0, MAX_SPEC_BYTES - RESERVED_BYTES - used))
         return merged
 
@@ -105,15 +117,17 @@ def _for_downloads(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def _merge(stored: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
-    """Return the stored options with these changes, in which a redacted value stands for the stored one. Raises `RpcError`
-    if a stored secret would take another route."""
+    """Apply changes to the stored options. A value that a client sends back redacted (`***`) keeps the stored one.
+
+    Raises `RpcError` if a new proxy or header would send a stored secret to another machine than before.
+    """
     entered = {
         name: value
         for name, value in changes.items()
         if name not in stored or value != display_option(name, stored[name]) or value == stored[name]
     }
     replaced = tuple(name for name in PROXIES if name in entered and entered[name] != stored.get(name))
-    # A login belongs to its proxy, and goes with it.
+    # When a proxy is replaced, its user and password are dropped, so that the new proxy doesn't get them.
     kept = {name: value for name, value in stored.items() if name not in entered and not name.startswith(replaced)}
     merged = kept | {name: value for name, value in entered.items() if value is not None}
     old, sent = header_lines(stored.get("header")), header_lines(entered.get("header"))

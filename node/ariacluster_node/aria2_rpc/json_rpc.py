@@ -70,17 +70,21 @@ async def _answer_one(response: Response, request: dict[str, Any]) -> int:
 
 
 def _add_error(response: Response, request_id: Any, error: RpcError) -> int:
+    """Write an error object to the response, and return its HTTP status."""
     response.body += msgspec.json.encode({"id": request_id, "jsonrpc": "2.0", "error": SYNTAX.fault(error)})
     return error.http_status
 
 
 def notification(method: str, gid: str) -> str:
-    """Return the message for an event."""
+    """Return the JSON-RPC notification that announces an event, such as `aria2.onDownloadStart`, for a download."""
     return msgspec.json.encode({"jsonrpc": "2.0", "method": method, "params": [{"gid": gid}]}).decode()
 
 
 def request_of(query: Mapping[str, str]) -> bytes:
-    """Return the request in the query string of a GET: `method`, `id` and `params` (base64), or only `params` for a batch."""
+    """Convert the query string of a GET to the JSON of a request.
+
+    The query has `method`, `id` and `params` (base64), or only `params` for a batch.
+    """
     try:
         parameters = base64.b64decode(query.get("params", ""), validate=True)
     except (binascii.Error, ValueError):

@@ -42,7 +42,7 @@ from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
 
 VERSION = "1.37.0"
-"""Reported until a node has reported its aria2."""
+"""The version that `getVersion` returns until a node has reported the version of its aria2."""
 
 FEATURES = [
     "Async DNS", "BitTorrent", "Firefox3 Cookie", "GZip", "HTTPS", "Message Digest", "Metalink", "XML-RPC", "SFTP",
@@ -66,21 +66,22 @@ CHANGES_ALL = ("PauseAll", "pauseAll", "purgeDownloadResult")
 """Name suffixes of methods that may change every task."""
 
 CHANGE_ALL_COST = 2_000
-"""Number of calls that such a method counts as, so that a request can have only a few."""
+"""Number of calls that a method of `CHANGES_ALL` counts as in a request's budget, so that a request can have only a few."""
 
 MAX_KEYS, MAX_KEY_CHARS = 100, 32
-"""aria2 has fewer and shorter keys. Lists are cached by their keys."""
+"""Limits for the `keys` parameter, which is part of a cache key. aria2 itself has fewer and shorter keys."""
 
 _IS_ADMIN = ContextVar("is_admin", default=False)
 """True if the sender of the current call may change the global options, and give stored secrets to new links."""
 
 
 class Parameter(NamedTuple):
-    """`minimum`: of a number; None if any is valid."""
+    """The rules for one positional parameter of an RPC method."""
 
     type: type[Any]
     required: bool = True
     minimum: int | None = None
+    """The smallest valid number; None if any is valid."""
     is_gid: bool = False
 
 
@@ -93,7 +94,10 @@ OPTIONS, POSITION = Parameter(dict, required=False), Parameter(int, required=Fal
 
 
 def check_parameters(given: Sequence[Any], expected: Sequence[Parameter]) -> list[Any]:
-    """Return the arguments of a method, None for missing optional ones. Like aria2, ignore surplus ones."""
+    """Check the parameters of a call, and return one argument for each expected one, with None for a missing optional one.
+
+    Like aria2, this ignores surplus parameters. Raises `RpcError`.
+    """
     arguments: list[Any] = []
     for place, parameter in enumerate(expected):
         if place >= len(given):
@@ -116,33 +120,43 @@ def check_parameters(given: Sequence[Any], expected: Sequence[Parameter]) -> lis
 
 
 class Method(NamedTuple):
-    """`sync`: the state must include all earlier writes. `scope`: needed in a locked cluster."""
+    """An RPC method: the function that answers it, and the checks that come first."""
 
     run: Callable[..., Awaitable[Any]]
     parameters: tuple[Parameter, ...] = ()
     sync: bool = True
+    """Whether this node must first catch up with all writes that the cluster has confirmed."""
     scope: Scope = "downloads"
+    """The permission that the caller needs in a locked cluster."""
 
 
 class Call(NamedTuple):
+    """One call as the client has sent it: the method's name and its unchecked parameters."""
+
     name: str
     parameters: Sequence[Any]
 
 
 class Caller(NamedTuple):
-    """The sender of a request. `address`: its IP address. `received_at`: monotonic time in seconds. `may_change`:
-    whether methods that change something are allowed. `identify` returns the sender by the request's headers. `act_as`: see
-    `authorization.act_as`."""
+    """The sender of an RPC request."""
 
     address: str
+    """The sender's IP address."""
     received_at: float
+    """When the request arrived, in seconds of the monotonic clock."""
     may_change: bool
+    """Whether methods that change something are allowed."""
     identify: Callable[[], Principal]
+    """Returns who the sender is according to the request's HTTP headers."""
     act_as: Callable[[Principal], None]
+    """Makes the following writes count as this principal's; see `authorization.act_as`."""
 
 
 class Aria2Methods:
-    """`secret`: sent by clients as `token:`. A locked cluster also accepts its tokens there."""
+    """Authenticate and answer the calls of aria2's RPC.
+
+    Clients send `secret` as the parameter `token:…`. A locked cluster also accepts its own tokens there.
+    """
 
     def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, secret: Secret) -> None:
         self._services = services
@@ -152,8 +166,12 @@ class Aria2Methods:
         self._global_options = GlobalOptions(services)
         self._secret = secret
         self.turn = asyncio.Lock()
-        """Lets one long response continue per iteration of the event loop. Otherwise, other work would wait for all of them."""
+        """Lets only one long response continue per iteration of the event loop.
+
+        Otherwise, other work would have to wait for a slice of each of them.
+        """
         self._synced_at = float("-inf")
+        """This node has all writes that were confirmed before this time of the monotonic clock."""
         self.methods: dict[str, Method] = {
             "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),
             "aria2.addTorrent": Method(self._add_torrent, (DOCUMENT, MORE_URIS, OPTIONS, POSITION)),
@@ -202,7 +220,7 @@ class Aria2Methods:
         return CHANGE_ALL_COST if name.endswith(CHANGES_ALL) else 1
 
     async def call(self, call: Call, caller: Caller) -> Any:
-        """Return the result of any method but `MULTICALL`. Raises `RpcError`."""
+        """Authenticate one call, run it, and return its result. `Response` unpacks multicalls. Raises `RpcError`."""
         name, parameters, token = call.name, call.parameters, ""
         if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
             token, *parameters = parameters
@@ -229,7 +247,7 @@ class Aria2Methods:
         return result
 
     async def _identify(self, token: str, caller: Caller) -> Principal:
-        """Return the sender of one call. Raises `RpcError` for a stranger."""
+        """Return who sends a call, by its token or else by the HTTP headers. Raises `RpcError` if the credential is invalid."""
         authenticator = self._services.authenticator
         principal = authenticator.identify(token) if token else caller.identify()
         if self._secret.is_set and (authenticator.lock is None or principal.scope is None):
@@ -240,15 +258,20 @@ class Aria2Methods:
         return principal
 
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
-        """Run a method once the state has all writes that any node had confirmed at `received_at`. If that can't be confirmed
-        soon, a read returns a stale result, but never a stale error: clients forget a GID that is reported as unknown."""
-        if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
+        """Run a method once this node has all writes that any node had confirmed at `received_at`.
+
+        If the node can't catch up soon, a read returns a stale result, but never a stale error: clients forget a GID that is
+        reported as unknown.
+        """
+        # The node catches up once for all calls of a request.
+        if method.sync and self._synced_at < received_at:
             if is_write:
                 await self._replica.sync_for_write(fall_back=method.run != self._change_global_option)
             elif not await self._replica.try_sync():
                 if self._replica.standalone:
                     return await method.run(*arguments)
-                if self._replica.ready:  # a starting node lacks tasks, and aria2's RPC can't mark a result as stale
+                # A starting node must not answer: it lacks tasks, and aria2's RPC can't mark a result as stale.
+                if self._replica.ready:
                     with suppress(RpcError):
                         return await method.run(*arguments)
                 await self._replica.sync()
@@ -272,7 +295,8 @@ class Aria2Methods:
     async def _add_torrent(
         self, document: str, uris: list[Any] | None, options: Mapping[str, Any] | None, position: int | None
     ) -> str:
-        if web_seeds := [uri for uri in uris or () if isinstance(uri, str) and _is_url(uri)]:
+        web_seeds = [uri for uri in uris or () if isinstance(uri, str) and _is_url(uri)]
+        if web_seeds:
             document = await finish_in_thread(_with_web_seeds, document, web_seeds)
         return (await self._add(options, position, torrent=document))[0]
 
@@ -280,6 +304,7 @@ class Aria2Methods:
         return await self._add(options, position, metalink=document)
 
     async def _add(self, options: Mapping[str, Any] | None, position: int | None, **source: Any) -> list[str]:
+        """Submit a download, and return the ids of its tasks. `source` has one of `urls`, `torrent` and `metalink`."""
         if position is not None and position < 0:
             raise RpcError("Position must be greater than or equal to 0.")
         wanted = aria2_options.normalized(options or {})
@@ -310,7 +335,7 @@ class Aria2Methods:
         return task_ids
 
     def _new_id(self, gid: str) -> str:
-        """Return the GID that a client has chosen, or a random one."""
+        """Return the id for a new task: the GID that the client has chosen, or a random one. Raises `RpcError`."""
         state, gid = self._replica.state, gid or secrets.token_hex(8)
         if gid in state.removed_ids or gid in state.hidden:
             raise RpcError(f"GID {gid} was used before. Choose another one.")
@@ -319,14 +344,17 @@ class Aria2Methods:
         return gid
 
     async def _find_repeated(self, urls: list[str], options: Mapping[str, str]) -> Task | None:
-        """Return the download whose secrets a client asks for: it knows only their placeholders."""
+        """Return the earlier download that a client adds again with redacted secrets, or None if there are no redactions.
+
+        Clients only see placeholders for passwords, so the real ones must come from that download.
+        """
         if task_id := aria2_options.repeated_id(urls, options):
             if task_id not in self._replica.state.tasks:
                 raise RpcError(f"GID {task_id} was removed with its secrets. Enter the link and the secrets again.")
             return self._replica.state.tasks[task_id]
         if not any(aria2_options.REDACTED in url for url in urls):
             return None
-        # The REST API and the web app show links without the id.
+        # A link that was copied from the REST API or the web app has `***` without a task id, so it is compared as text.
         stopped = await self._lists.stopped(-1, MAX_STOPPED)
         found = [task for task in stopped if [redact_url(url) for url in task.spec.urls] == urls]
         if len({task.spec.urls for task in found}) > 1:
@@ -342,7 +370,8 @@ class Aria2Methods:
             return gid_of(task)
         if task.state in FINAL:
             raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
-        # A group that waits may only be in a sync, so it must stay with its keepers and patterns.
+        # A waiting download is removed, as in aria2. A group is only canceled: it may be waiting for a sync, and removing it
+        # would forget where its files are kept and which ones were selected.
         await self._replica.change(Cancel(task.id) if is_active(task) or task.listing else Remove(task.id))
         return gid_of(task)
 
@@ -374,12 +403,13 @@ class Aria2Methods:
     async def _change_all(
         self, command: Callable[[str], Command], states: Iterable[TaskState], seeding: Seeding = Seeding.NONE
     ) -> str:
+        """Propose a command for every task in one of these states, and for every torrent with this seeding state."""
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
         task_ids += [task_id for task_id in state.seeding if state.tasks[task_id].seeding is seeding]
         # An aria2 client can't show why the lock has paused a download, so "start all" must not start it.
         task_ids = [task_id for task_id in task_ids if not waits_for_review(state.tasks[task_id])]
-        # Hidden tasks may stay for long, and some clients purge every minute.
+        # Tasks that were dismissed before are skipped, because they may stay for long and some clients purge every minute.
         commands = [command(task_id) for task_id in task_ids if task_id not in state.hidden]
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         if any(outcome and outcome.code == NoQuorum.code for outcome in outcomes):
@@ -533,6 +563,7 @@ class Aria2Methods:
         return NOTIFICATIONS
 
     def _find(self, gid: str) -> Task:
+        """Return the download with this GID. Raises `RpcError`, or `NoQuorum` if only the other nodes could know the GID."""
         if task := find_download(self._replica.state, gid):
             return task
         ids = (gid.lower(), paired_gid(gid))
@@ -542,8 +573,8 @@ class Aria2Methods:
 
 
 def _is_url(text: str) -> bool:
-    """Return whether aria2 would try to download it: it needs a scheme, and is not a local file."""
-    lacks_scheme = with_scheme(text) != text  # `nas:8080/a.zip` only seems to have one.
+    """Return whether aria2 would try to download this text: it must have a scheme other than `file:`."""
+    lacks_scheme = with_scheme(text) != text  # In `nas:8080/a.zip`, the host only looks like a scheme.
     return not lacks_scheme and re.match(r"(?!file:)[A-Za-z][A-Za-z0-9+.-]*:", text) is not None
 
 

@@ -1,6 +1,6 @@
 """Send the download events of the whole cluster to WebSocket clients, each event once.
 
-They are derived from the changes of this node's copy of the state, so `tellStatus` already shows what they announce.
+The events are derived from the changes of this node's copy of the state, so `tellStatus` already shows what they announce.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 
 MAX_WAITING = 10_000
-"""Limit of messages queued for a client. One that reads too slowly is disconnected."""
+"""Limit of the messages that are queued for a client. A client that reads too slowly is disconnected."""
 
 STALL_TIMEOUT_S = 10.0
 """Time limit for sending one message, in seconds."""
@@ -36,16 +36,20 @@ FINAL_EVENTS = {
 
 
 class Known(NamedTuple):
-    """A task as clients knew it before a change. `status` is aria2's. `state`: None if it is unknown."""
+    """A task as clients knew it before a change."""
 
     gid: str
     status: str = "waiting"
+    """aria2's word for the task's state."""
     state: TaskState | None = None
+    """The cluster's state of the task; None if it is unknown."""
 
 
 def events_of(before: Known, after: Task | None) -> Iterator[tuple[str, str]]:
-    """Yield the notifications of a change as method and GID. Like in aria2, there are none when a waiting task is paused or
-    removed, nor when another node continues a download."""
+    """Yield the notifications for the change of one task, as method and GID. `after` is None if the task was removed.
+
+    As in aria2, there is none when a waiting task is paused or removed, nor when another node continues a download.
+    """
     if after is None:
         if before.status == "active":
             yield FINAL_EVENTS["removed"], before.gid
@@ -59,10 +63,15 @@ def events_of(before: Known, after: Task | None) -> Iterator[tuple[str, str]]:
         if may_have_started:
             yield START, before.gid
         yield FINAL_EVENTS["complete"], before.gid
-        before, may_have_started = Known(gid), True
-    if (status == "active" != before.status) or (may_have_started and status in ("complete", "error")):
+        # A torrent has got its metadata. Its content now appears as a new download.
+        before = Known(gid)
+        may_have_started = True
+    has_started = status == "active" and before.status != "active"
+    has_ended_at_once = may_have_started and status in ("complete", "error")
+    if has_started or has_ended_at_once:
         yield START, gid
-    if after.torrent and after.state is TaskState.COMPLETED is not before.state:
+    has_completed = after.state is TaskState.COMPLETED and before.state is not TaskState.COMPLETED
+    if after.torrent and has_completed:
         yield "aria2.onBtDownloadComplete", gid
     if status in FINAL_EVENTS and status != before.status:
         yield FINAL_EVENTS[status], gid
@@ -71,6 +80,8 @@ def events_of(before: Known, after: Task | None) -> Iterator[tuple[str, str]]:
 
 
 class Notifier:
+    """Watch the cluster state, and send aria2's notifications to all open WebSockets."""
+
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._state: ClusterState = replica.state
@@ -95,7 +106,8 @@ class Notifier:
     def _on_applied(self, applied: ApplyResult | None) -> None:
         before = self._state
         if applied is None and not self._replica.state.tasks:
-            return  # this node moves to another cluster, and the cluster state is replaced
+            # The state is empty only because this node moves to another cluster. Its downloads have not been removed.
+            return
         self._state = self._replica.state
         if not self._clients:
             return
@@ -107,8 +119,11 @@ class Notifier:
 
 
 class Client:
-    """A WebSocket and its queue of messages. A web page gets none while it is anonymous: with DNS rebinding, any website
-    has the same origin as this node."""
+    """One WebSocket with its queue of notifications.
+
+    A web page gets no notifications until it has authenticated, because with DNS rebinding any website can have this
+    node's origin.
+    """
 
     def __init__(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         self._request = request
@@ -120,6 +135,7 @@ class Client:
         self._is_page = origin is not None and (is_browser or not same_origin(origin, host))
 
     def put(self, message: str) -> None:
+        """Queue a message. Disconnect the client if its queue is full."""
         if self._is_page and not is_authorized(self._request):
             return
         try:
@@ -147,12 +163,17 @@ def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
 
 
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
-    """Yield the events between two versions of the state: a node that was offline gets the whole state at once. Uses only the
-    indexes of `old`, because its tasks are being deleted."""
+    """Yield the notifications for all differences between two states, when a snapshot has replaced the state at once.
+
+    Only the indexes of `old` are used, because its tasks are being deleted.
+    """
     active = {task_id for state in RUNNING for task_id in old.by_state[state].values()}.union(*old.seeders.values())
     ended = {task_id: state for state in FINAL for task_id in old.by_state[state].values()}
     changed = (
-        one for state in (*RUNNING, *FINAL) for one in new.by_state[state].values() if ended.get(one) is not state
+        task_id
+        for state in (*RUNNING, *FINAL)
+        for task_id in new.by_state[state].values()
+        if ended.get(task_id) is not state
     )
     for task_id in dict.fromkeys((*active, *old.seeding, *changed, *new.followed - old.followed)):
         gid = paired_gid(task_id) if task_id in old.followed else task_id

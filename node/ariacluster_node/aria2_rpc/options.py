@@ -23,12 +23,12 @@ from ariacluster_node.aria2_rpc.errors import RpcError
 REDACTED = "***"
 
 _PLACEHOLDER = re.compile(r"\*\*\*([0-9a-f]{16})")
-"""Stands for a secret of the task with this id."""
+"""Matches what clients see instead of a secret: `***` and the id of the task that has the secret."""
 
 _DEFAULTS = {name: option.default for name, option in OPTIONS.items() if option.default and option.scope is DOWNLOAD}
 
 _EXPLICIT = frozenset({"max-tries", "seed-ratio", "seed-time"})
-"""Setting these has an effect even with their default value."""
+"""Options that are stored even with their default value, because setting them has an effect of its own."""
 
 _CONTROL = re.compile(r"[\0-\x1f\x7f\ud800-\udfff]+")
 
@@ -37,7 +37,10 @@ _CONTROL = re.compile(r"[\0-\x1f\x7f\ud800-\udfff]+")
 
 
 def normalized(options: Mapping[str, Any]) -> dict[str, str]:
-    """Return the options with their values as aria2 shows them. Like aria2, ignore unknown names. Raises `RpcError`."""
+    """Check a client's options, and return their values as aria2 would show them.
+
+    Like aria2, this ignores unknown names. Raises `RpcError` for an invalid value, or one that the cluster refuses.
+    """
     result: dict[str, str] = {}
     for name, value in options.items():
         if (option := OPTIONS.get(name)) is None or value is None:
@@ -53,6 +56,7 @@ def normalized(options: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _clean(name: str, value: Any) -> str:
+    """Return the value of one option as normalized text. Raises `ValueError` if it is invalid."""
     if len(str(value)) > MAX_RAW_CHARS:
         raise ValueError
     text = "\n".join(map(_to_text, value if isinstance(value, list) else [value]))
@@ -65,34 +69,40 @@ def _clean(name: str, value: Any) -> str:
         return "\n".join(map(check.normalize, lines))
     if name in ("bt-tracker", "bt-exclude-tracker"):
         return ",".join(",".join(lines).replace(",", " ").split())
-    if name in ("dir", "out") or name.endswith("-passwd"):  # their spaces count
+    if name in ("dir", "out") or name.endswith("-passwd"):  # Spaces are part of a path or password.
         return text
     text = ("," if isinstance(value, list) else " ").join(lines)
-    if check is DECIMAL and text:  # like aria2, read the number at the start, or else 0
+    if check is DECIMAL and text:  # Like aria2, read the number at the start, or else 0.
         found = re.match(r"-?[0-9]{0,20}\.?[0-9]{1,20}", text)
         text = found[0] if found else "0.0"
     if name == SELECT_FILE and check.normalize(text):
         try:
             parse_ranges(text)
-        except InvalidInput:  # it runs backwards, which aria2 accepts and ignores
+        except InvalidInput:  # A range runs backwards. aria2 accepts and ignores that.
             return ""
     return text and check.normalize(text)
 
 
 def _to_text(value: Any) -> str:
-    """aria2 silently drops a value that is not a string, although the client means it."""
+    """Convert a JSON string, number or boolean to the text of an option. Raises `ValueError` for other values.
+
+    aria2 silently drops a value that is not a string, although the client means it.
+    """
     if not isinstance(value, str | int | float):
         raise ValueError
     return value if isinstance(value, str) else str(value).lower().removesuffix(".0")
 
 
 def is_copy(options: Mapping[str, str]) -> bool:
-    """Return whether a client sends back the options that it was shown. Nobody chooses that many."""
+    """Return whether a client sends back the whole set of options that it was shown, as AriaNg does for a retry.
+
+    That is assumed if it sends more than half of all options, because nobody chooses that many by hand.
+    """
     return 2 * len(options.keys() & _DEFAULTS.keys()) > len(_DEFAULTS)
 
 
 def to_changes(options: Mapping[str, str]) -> dict[str, str | None]:
-    """Return normalized options with None for those that are empty or have their default value."""
+    """Convert normalized options to changes of a task: None unsets an option that is empty or has its default value."""
     explicit = _EXPLICIT
     if copied := is_copy(options):
         seeding = frozenset({"seed-ratio", "seed-time"})
@@ -104,12 +114,18 @@ def to_changes(options: Mapping[str, str]) -> dict[str, str | None]:
     }
     if trackers := changes.get("bt-tracker"):
         changes["bt-tracker"] = shorten_trackers(trackers)
-    # An empty proxy in a copy is that of a task which turns off the node's. Otherwise it is an empty field of a form.
-    return changes | {name: "" for name, value in options.items() if copied and name.endswith("-proxy") and not value}
+    if copied:
+        # An empty proxy that was copied from a task means "don't use the node's proxy", so it is kept. In other requests,
+        # it is only an empty field of a form.
+        changes |= {name: "" for name, value in options.items() if name.endswith("-proxy") and not value}
+    return changes
 
 
 def task_fields(changes: Mapping[str, str | None], *, has_checksums: bool) -> dict[str, Any]:
-    """Return the fields of a `TaskCreate` or `TaskPatch`, except its paths. `has_checksums`: in its torrent or Metalink."""
+    """Convert changes of options to the fields of a `TaskCreate` or `TaskPatch`, except `dir` and `out`.
+
+    `has_checksums` says that a torrent or Metalink has the checksums, so that the option `checksum` is ignored.
+    """
     options = {name: value for name, value in changes.items() if not OPTIONS[name].reason}
     fields: dict[str, Any] = {"options": options}
     if "header" in options:
@@ -120,9 +136,10 @@ def task_fields(changes: Mapping[str, str | None], *, has_checksums: bool) -> di
 
 
 def patch_fields(options: Mapping[str, str], task: Task, *, has_checksums: bool) -> dict[str, Any]:
-    """Return the same for `changeOption`. Secrets that the client sends back stay as they are."""
+    """Convert the options of `changeOption` to the fields of a `TaskPatch`. Redacted secrets keep their stored values."""
     shown, spec = _shown_options(task), task.spec
-    # A client sees each file of its Metalink as the file 1 of a download. Another selection would fetch another file.
+    # Each file of a client's Metalink is a task of its own, which the client sees as file 1. If the client could change the
+    # selection, the task would fetch a different file of the Metalink.
     is_part = spec.from_rpc and spec.document and not task.torrent and shown.get(SELECT_FILE, "").isdecimal()
     fixed = (SELECT_FILE, *METALINK_FILTERS) if is_part else ()
     changes = {
@@ -135,11 +152,12 @@ def patch_fields(options: Mapping[str, str], task: Task, *, has_checksums: bool)
             raise _unknown_secret(name)
     fields = task_fields(changes, has_checksums=has_checksums)
     if "headers" in fields:
-        fields["options"]["header"] = None  # it is among the headers now
+        fields["options"]["header"] = None  # The option's lines have moved to the field `headers`.
     return fields
 
 
 def header_lines(value: str | None) -> list[str]:
+    """Split the value of the option `header` into one `Name: value` per header."""
     return value.split("\n") if value else []
 
 
@@ -152,7 +170,7 @@ def options_of(task: Task) -> dict[str, str]:
 
 
 def with_defaults(options: Mapping[str, str]) -> dict[str, str]:
-    """Return all options that are in effect for a download that sets these."""
+    """Add aria2's defaults to these options, in the form in which `getOption` shows them."""
     shown = {**_DEFAULTS, **options}
     if "seed-ratio" in options and "seed-time" not in options:
         del shown["seed-time"]
@@ -160,7 +178,7 @@ def with_defaults(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def shown_urls(task: Task) -> list[str]:
-    """Return the task's links as clients see them."""
+    """Return the task's links with placeholders instead of their passwords and tokens."""
     return [_with_id(redact_url(url), url, task) for url in task.spec.urls]
 
 
@@ -169,6 +187,7 @@ def _shown_options(task: Task) -> dict[str, str]:
 
 
 def _with_id(redacted: str, text: str, task: Task) -> str:
+    """Add the task's id to each `***` that `redacted` has in place of a secret of `text`."""
     return text if redacted == text else redacted.replace(REDACTED, REDACTED + task.id)
 
 
@@ -184,17 +203,19 @@ def _options_in(spec: TaskSpec) -> dict[str, str]:
 
 
 def repeated_id(urls: Sequence[str], options: Mapping[str, str]) -> str | None:
-    """Return the id of the task whose secrets a client asks for."""
+    """Return the task id in the first placeholder for a secret among these links and options, or None."""
     return next((found[1] for text in (*urls, *options.values()) if (found := _PLACEHOLDER.search(text))), None)
 
 
 def restore_secrets(
     urls: Sequence[str], options: Mapping[str, str], task: Task, request: TaskSpec
 ) -> tuple[list[str], dict[str, str]]:
-    """Return links and options with the task's secrets in place of their placeholders. `request`: its decrypted spec.
-    Raises `RpcError` if a secret would go to another link. The submission checks the route."""
+    """Replace the placeholders in links and options with the secrets of `task`, whose decrypted spec is `request`.
+
+    Raises `RpcError` if a secret would go to another link than before. Changes of the proxy are checked later, on submission.
+    """
     own = REDACTED + task.id
-    originals: dict[str, list[str]] = {}  # mirrors may differ only in their secrets
+    originals: dict[str, list[str]] = {}  # Several mirrors may look the same once their secrets are hidden.
     for url in request.urls:
         originals.setdefault(redact_url(url), []).append(url)
     links = list(dict.fromkeys(link for url in urls for link in originals.get(url.replace(own, REDACTED), [url])))

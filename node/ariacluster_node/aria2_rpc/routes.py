@@ -55,6 +55,7 @@ def add_routes(app: web.Application, methods: Aria2Methods, notifier: Notifier) 
 @routes.post(JSON_RPC)
 @needs("public")
 async def post(request: web.Request) -> web.StreamResponse:
+    """Answer a JSON-RPC request or batch."""
     _follow_lock(request)
     body = await read_body(request, MAX_REQUEST_BYTES)
     response = _new_response(request, json_rpc.SYNTAX)
@@ -65,7 +66,7 @@ async def post(request: web.Request) -> web.StreamResponse:
 @routes.get(JSON_RPC)
 @needs("public")
 async def get(request: web.Request) -> web.StreamResponse:
-    """Answer a GET, or open a WebSocket."""
+    """Answer a JSON-RPC request in the query string, also as JSONP, or open a WebSocket."""
     _follow_lock(request)
     socket = web.WebSocketResponse(
         heartbeat=HEARTBEAT_S, max_msg_size=MAX_REQUEST_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
@@ -101,6 +102,7 @@ async def allow(request: web.Request) -> web.Response:
 @routes.post(XML_RPC)
 @needs("public")
 async def post_xml(request: web.Request) -> web.StreamResponse:
+    """Answer an XML-RPC request."""
     _follow_lock(request)
     body = await read_body(request, MAX_REQUEST_BYTES)
     try:
@@ -113,14 +115,16 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
 
 
 def _follow_lock(request: web.Request) -> None:
-    """End a request to a locked cluster with the token in its header, and with the lock: it may come from another website,
-    which must not reach an open cluster."""
+    """Tie a request to the cluster's lock, so that it is cut off if the lock changes or the token in its header is revoked.
+
+    A locked cluster accepts requests from other websites. Such a request must not go on after the cluster has been unlocked.
+    """
     if request.app[SERVICES].authenticator.lock:
         end_with_lock(request)
         if (principal := principal_of(request)).scope:
             act_as(request, principal)
     elif request.app[METHODS].needs_secret:
-        client_limits.set_authorized(request, False)  # the cluster is open, but its RPC is not
+        client_limits.set_authorized(request, False)  # The cluster is open, but its RPC needs the secret.
 
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
@@ -135,15 +139,18 @@ def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = Tr
 
 
 def _respond(request: web.Request, body: bytes | bytearray, content_type: str, status: int = 200) -> web.Response:
-    """Return a response that the page which sent the request may read. Its origin has been checked."""
+    """Return a response with the CORS header that lets the requesting page read it. Its origin was checked before."""
     headers = {"Access-Control-Allow-Origin": "*"} if "Origin" in request.headers else None
     return web.Response(body=body, status=status, content_type=content_type, headers=headers)
 
 
 async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
-    """Answer calls and send notifications. An anonymous socket counts as a stream only from its first valid call."""
+    """Answer the calls on a WebSocket, and send notifications to it.
+
+    An anonymous socket counts against the limit of open streams only from its first authenticated call.
+    """
     if not request.app[METHODS].needs_secret:
-        end_with_lock(request)  # otherwise a stranger would keep the stream
+        end_with_lock(request)  # Otherwise a stranger would keep the socket after the cluster is locked.
     with ExitStack() as stack:
         if is_counted := client_limits.is_authorized(request):
             stack.enter_context(client_limits.stream_of(request))
@@ -155,7 +162,7 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
             response = _new_response(request, json_rpc.SYNTAX)
             await json_rpc.answer(response, message.data)
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
-            del message, response  # otherwise an idle socket would keep them in memory
+            del message, response  # An idle socket must not keep these in memory.
             client_limits.release_body(request)
             if not is_counted and (is_counted := client_limits.is_authorized(request)):
                 try:

@@ -12,11 +12,11 @@ MIN_CHARS = 16
 """A node warns about a shorter secret: it may be in a list of common passwords."""
 
 MAX_REMEMBERED = 100
-"""Wrong secrets that are recognized when they come again."""
+"""Number of wrong secrets that are remembered, so that repeating one of them doesn't count as a new guess."""
 
 
 class Secret:
-    """`text`: empty if anyone may call."""
+    """The secret that RPC clients must send. If `text` is empty, no secret is needed."""
 
     def __init__(self, text: str, guess_limit: GuessLimit) -> None:
         self.is_set = bool(text)

@@ -15,9 +15,13 @@ MAX_STOPPED = 1_000
 """Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""
 
 RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
-"""States that are always active: clients take the files as soon as a download is complete."""
+"""The states that aria2's clients always see as `active`.
+
+Delivering counts, because clients take the files as soon as a download is `complete`.
+"""
 
 Key = tuple[int, int]
+"""A task's place in a sorted list: the value that it is sorted by, and its `seq`."""
 
 
 _STATUSES = {
@@ -35,14 +39,19 @@ WAITING, STOPPED = ("waiting", "paused"), ("complete", "error", "removed")
 
 
 def aria2_status(task: Task) -> str:
-    """Return aria2's word for the task's state. A torrent stays active while it seeds, and so does a task that moves to
-    another node with its partial download."""
+    """Return aria2's word for the task's state.
+
+    A torrent stays active while it seeds, and so does a task that moves to another node with its partial download.
+    """
     if task.seeding and task.state is TaskState.COMPLETED:
         return "paused" if task.seeding is Seeding.PAUSED else "active"
-    return "active" if task.data_node is not None and task.state is TaskState.QUEUED else _STATUSES[task.state]
+    if task.data_node is not None and task.state is TaskState.QUEUED:
+        return "active"
+    return _STATUSES[task.state]
 
 
 def is_active(task: Task) -> bool:
+    """Return whether `tellActive` lists the task."""
     return aria2_status(task) == "active"
 
 
@@ -57,6 +66,8 @@ def is_stopped(task: Task) -> bool:
 
 
 class TaskLists:
+    """Keep the tasks sorted into aria2's three lists, and answer questions about these lists."""
+
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
@@ -103,7 +114,7 @@ class TaskLists:
         return place
 
     def progress(self, task: Task) -> Progress | None:
-        """Return the latest progress that the task's node reported, until it has stopped downloading and seeding."""
+        """Return the latest progress that the task's node has reported; None once the task neither downloads nor seeds."""
         return self._node_status.last_progress(task) if task.result is None or task.seeding else None
 
     def counts(self) -> tuple[int, int, int]:
@@ -120,7 +131,7 @@ class TaskLists:
         return active + uploading, waiting + len(seeders) - uploading, stopped
 
     def _seeders(self) -> list[Task]:
-        """Return the completed tasks that clients don't see as complete yet."""
+        """Return the completed torrents that still seed or have paused seeding. Clients don't see these as complete yet."""
         state = self._replica.state
         return [task for task_id in state.seeding if (task := state.tasks[task_id]).state is TaskState.COMPLETED]
 
@@ -130,9 +141,9 @@ class TaskLists:
         tasks = (task for node in state.busy_nodes() for task in state.assigned_to(node))
         progresses = (self._node_status.progress(task.node, task.id) for task in tasks if is_active(task))
         reports = [view.report for view in self._node_status.views() if view.online and view.report]
-        return sum(progress.speed for progress in progresses if progress), sum(
-            report.upload_speed for report in reports
-        )
+        download_speed = sum(progress.speed for progress in progresses if progress)
+        upload_speed = sum(report.upload_speed for report in reports)
+        return download_speed, upload_speed
 
     def aria2_version(self) -> str:
         """Return the lowest version of aria2 in the cluster; empty if no node has reported one."""
@@ -151,8 +162,10 @@ def _version_numbers(version: str) -> list[int]:
 
 
 def page(keys: "SortedList[Key] | list[Key]", offset: int, count: int) -> "list[Key]":
-    """Return `count` keys from `offset`. A negative offset counts from the end, -1 being the last one, and goes backwards
-    from there."""
+    """Return `count` keys from `offset`, as `tellWaiting` pages.
+
+    A negative offset counts from the end, -1 being the last key, and the page goes backwards from there.
+    """
     if offset >= 0:
         return list(keys[offset : offset + count])
     end = len(keys) + offset + 1

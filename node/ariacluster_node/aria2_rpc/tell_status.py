@@ -42,10 +42,10 @@ from ariacluster_node.tasks.contained_files import (
 Struct = dict[str, Any]
 
 METADATA = "[METADATA]"
-"""Starts the path of a magnet link's metadata. Clients skip such downloads."""
+"""The prefix of the path that aria2 shows for a magnet link's metadata. Clients skip such downloads."""
 
 PIECE_LENGTH = 1024 * 1024
-"""aria2's default, for downloads other than torrents."""
+"""aria2's default piece length in bytes, which is reported for downloads other than torrents."""
 
 METADATA_PIECE_LENGTH = 16 * 1024
 """Piece length of a magnet link's metadata (BEP 9)."""
@@ -54,7 +54,7 @@ MAX_PIECES = 2**23
 """Limit of the pieces in a generated bitfield, because their number comes from another node and may be huge."""
 
 LIVE_TIMEOUT_S = 1.0
-"""Time limit for the node that runs a download, in seconds. After that, its last answer is used."""
+"""Time to wait for details from the node that runs a download. After that, the node's previous answer is used."""
 
 LIVE_MAX_AGE_S = 5.0
 """Age in seconds from which details of active torrents are fetched again for a list."""
@@ -66,31 +66,35 @@ ACTIVE_MAX_AGE_S = 0.25
 """Time in seconds for which a list of all active tasks is used again. Nodes report their progress once a second."""
 
 MAX_ACTIVE_LISTS = 20
-"""Limit of such lists: there is one for each set of keys that clients ask for."""
+"""Limit of cached results of `tellActive`. There is one for each set of keys that clients ask for."""
 
 LIVE_KEYS = frozenset({"bitfield", "files"})
-"""Keys whose values only the aria2c that runs a download knows."""
+"""The keys of `tellStatus` whose values only the aria2c that runs the download knows."""
 
 CONTENT_KEYS = LIVE_KEYS | {"bittorrent", "numPieces", "pieceLength"}
-"""Keys whose values come from a torrent."""
+"""The keys of `tellStatus` for which the torrent file must be read."""
 
 MAX_CACHED = 1_000
-"""Limit of cached answers of other nodes."""
+"""Limit of the downloads whose last details from their node's aria2c are cached."""
 
 _NO_PROGRESS = Progress(attempt=0)
 
 
 class Summary(NamedTuple):
-    """An `item` that stands for a list of `length` similar ones, which have `size` more bytes together."""
+    """One entry that replaces a list of files if the list is too long for the response."""
 
     item: Struct
     length: int
+    """The number of entries in the full list."""
     size: int
+    """The bytes that the paths in the full list take together."""
 
 
 class LazyList:
-    """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response.
-    `summary` replaces a list that doesn't fit."""
+    """A long list whose items are computed one by one while it is encoded, and only as far as the response has room.
+
+    `summary` replaces the list if it doesn't fit.
+    """
 
     def __init__(self, items: Callable[[], Iterable[Struct]], summary: Summary | None = None) -> None:
         self._items = items
@@ -101,19 +105,23 @@ class LazyList:
 
 
 class StatusReader:
+    """Collect the progress, torrent contents and live details that `tellStatus` needs, and cache them briefly."""
+
     def __init__(self, services: Services, lists: TaskLists, contents: TaskContents) -> None:
         self._live_details = services.live_details
         self._heartbeats = services.status_reporter
         self._lists = lists
         self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
-        """Recent descriptions of all active tasks by keys: many clients ask for the same every second."""
+        """Recent results of `tellActive` with their time, by the requested keys. Many clients ask for the same every second."""
         services.replica.watch(lambda _: self._active.clear())
         self._live: OrderedDict[str, LiveResource] = OrderedDict()
+        """The last details from the aria2c that runs each download, by GID, the oldest first."""
         self._asked_at: dict[str, float] = {}
+        """When each torrent's details were last requested for a list, by task id."""
 
     async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
-        """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
+        """Return the answer of `tellStatus` for each task, with these keys, or with all if `keys` is empty."""
         if any(task.progress_node or is_active(task) for task in tasks if task.attempt):
             await self._heartbeats.refresh()
         tasks = [_at_destination(task) if len(task.copies) > 1 else task for task in tasks]
@@ -121,7 +129,7 @@ class StatusReader:
         wanted = frozenset(keys)
 
         def describe(task: Task) -> Struct:
-            if not task.attempt:  # no node has reported on it, as on most tasks of a long list
+            if not task.attempt:  # A task that has never started has no progress to look up.
                 return status_of(task, None, contents.get(task.id), None, wanted)
             return status_of(task, self._lists.progress(task), contents.get(task.id), self.latest(task), wanted)
 
@@ -132,7 +140,8 @@ class StatusReader:
         is_asked = is_active(task) and task.result is None and (not keys or not LIVE_KEYS.isdisjoint(keys))
         live = await self.refresh(task) if is_asked else None
         [found] = await self.describe([task], keys)
-        if live and "numSeeders" in found:  # it must agree with `getPeers`, and the status report is a second old
+        if live and "numSeeders" in found:
+            # The number must agree with `getPeers`, and the one in the status report is a second old.
             found["numSeeders"] = str(live.seeders)
         return found
 
@@ -153,7 +162,7 @@ class StatusReader:
         return found
 
     async def refresh(self, task: Task) -> LiveResource | None:
-        """Ask the node that runs the task, and return its answer or the last known one."""
+        """Fetch the task's live details from the node that runs it. If that fails, return the last known details."""
         if is_active(task):
             with contextlib.suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(LIVE_TIMEOUT_S):
@@ -175,30 +184,37 @@ class StatusReader:
         await asyncio.gather(*map(self.refresh, chosen))
 
     def latest(self, task: Task) -> LiveResource | None:
-        """Return the last answer about an unfinished task."""
+        """Return the cached live details of a task that still downloads or seeds, or None."""
         return self._live.get(gid_of(task)) if task.result is None or task.seeding else None
 
     async def _contents_of(self, tasks: Iterable[Task]) -> dict[str, Contents]:
-        """Return the contents of these tasks by id, as far as they can be read soon and stay cached until the next poll."""
+        """Return the file lists of the torrents and Metalinks among these tasks, by task id.
+
+        Reading stops at a time limit, and before the lists would push each other out of the cache.
+        """
         found: dict[str, Contents] = {}
         deadline, room = loop_time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES // 2
         for task in filter(has_more_files, tasks):
             if contents := await self._contents.read(task, deadline):
                 found[task.id] = contents
-                if (room := room - contents.memory_bytes) < 0:
+                room -= contents.memory_bytes
+                if room < 0:
                     break
         return found
 
 
 def _at_destination(task: Task) -> Task:
-    """Return the task with its delivered copy first, even if a client has taken those files away. The names of
-    another copy may belong to another download there, and Sonarr deletes the path of a download that it has imported."""
-    return replace(
-        task, copies=tuple(sorted(task.copies, key=lambda one: (not one.delivered, one.surplus, not one.original)))
-    )
+    """Return the task with its delivered copy first, so that clients see the file names that it has at its destination.
+
+    That holds even if a client has moved those files away. Another copy's names may belong to a different download at the
+    destination, and Sonarr deletes the path of a download that it has imported.
+    """
+    copies = sorted(task.copies, key=lambda copy: (not copy.delivered, copy.surplus, not copy.original))
+    return replace(task, copies=tuple(copies))
 
 
 def is_document_link(task: Task) -> bool:
+    """Return whether the task downloads the content of a torrent or Metalink, as far as is known so far."""
     return task.torrent is not None or task_validation.has_document_link(task.spec)
 
 
@@ -209,18 +225,24 @@ def status_of(
     live: LiveResource | None = None,
     wanted: frozenset[str] = frozenset(),
 ) -> Struct:
-    """Return the answer of `tellStatus`. `live`: the last report of the aria2c that runs the task. `wanted`: the keys to
-    return; all if there are none."""
-    state, progress = aria2_status(task), progress or _NO_PROGRESS
+    """Return the answer of `tellStatus`, with the `wanted` keys, or with all if none is given.
+
+    `live` has the last details from the aria2c that runs the task.
+    """
+    state = aria2_status(task)
+    progress = progress or _NO_PROGRESS
     current = progress if state == "active" else _NO_PROGRESS
     has_arrived = task.state is TaskState.COMPLETED
     if task.result is not None:
         total = downloaded = task.result_bytes
     else:
-        total, downloaded = progress.total if progress.total and not task.torrent else task.size, progress.completed
-    torrent, info_hash = contents.torrent if contents else None, task.info_hash
+        total = progress.total if progress.total and not task.torrent else task.size
+        downloaded = progress.completed
+    torrent = contents.torrent if contents else None
+    info_hash = task.info_hash
     if not (total or has_arrived) and (task.result or task.document):
-        total = 1  # an empty download needs a byte that can be missing
+        # Clients must not take an empty download for complete too early, so it gets one byte that `_arrived` holds back.
+        total = 1
     completed = _arrived(task, downloaded, total)
     piece_length = _piece_length(info_hash, torrent, live)
     piece_count = -(-(torrent.size if torrent else total) // piece_length)
@@ -251,7 +273,7 @@ def status_of(
                 )
         elif live or (task.result and task.result.file_count > 1):
             status["files"] = LazyList(partial(_files, task, total, completed, live))
-        else:  # most downloads have one file, and a plain list is encoded faster
+        else:  # Most downloads have one file, and a plain list is encoded faster.
             status["files"] = list(_files(task, total, completed, live))
     if task.result and (not wanted or "bitfield" in wanted):
         status["bitfield"] = _full_bitfield(piece_count)
@@ -285,8 +307,11 @@ def _only(status: Struct, wanted: frozenset[str]) -> Struct:
 
 
 def _arrived(task: Task, downloaded: int, length: int) -> int:
-    """Return the completed bytes of a file or task. One is missing until the files are published and delivered, because Sonarr
-    and others take an active download with all its bytes for a complete one that seeds."""
+    """Return the `completedLength` of a file or task, which stays one byte short until the task is completed.
+
+    Sonarr and others take an active download with all its bytes for a complete one that seeds. They would look for files
+    that are not published or delivered yet.
+    """
     return downloaded if task.state is TaskState.COMPLETED or not length else min(downloaded, length - 1)
 
 
@@ -325,8 +350,10 @@ def _content_files(task: Task, contents: Contents, pieces: str) -> Iterator[Stru
 
 
 def _files(task: Task, total: int, completed: int, live: LiveResource | None) -> Iterator[Struct]:
-    """Yield the files of a task without `Contents`. If some are unknown, one entry stands for all, so that no client takes a
-    part for the whole."""
+    """Yield the `files` entries of a task whose full list of files was not read from a torrent or Metalink.
+
+    If some files are unknown, one entry stands for all, so that no client takes a part for the whole.
+    """
     files: Sequence[tuple[str, int, int]] = ()
     if task.result and len(task.result.files) == task.result.file_count:
         files = [(file.path, file.length, file.length) for file in task.files_in()]
@@ -343,7 +370,7 @@ def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
     if _is_magnet(task) and not (task.metadata or task.files_in()):
         return _metadata_path(next(iter(fields(split(task.spec.urls[0]).query, "dn")), task.info_hash))
-    if task.is_dry_run:  # a client would import the file of another download that has this name
+    if task.is_dry_run:  # A dry run has no file. A client would import another download's file of that name.
         return ""
     if task.failures and task.state is TaskState.FAILED and task.failures[-1].message.startswith(NAME_TAKEN):
         return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))
@@ -362,8 +389,11 @@ def _path_of(task: Task, name: str) -> str:
 
 
 def _is_below(path: str) -> bool:
-    """Return whether a relative path names something inside its folder, because clients delete the path of a download that
-    they remove. A file has no name until its server answers, and the name in a link can be anything."""
+    """Return whether a relative path names something inside its folder, and not the folder itself or its parent.
+
+    Clients delete the path of a download that they remove. A file has no name until its server answers, and the name in a link
+    can be anything.
+    """
     return {"", ".", ".."}.isdisjoint(path.split("/"))
 
 

@@ -24,7 +24,10 @@ AROUND_RESULT = Delimiters(
 )
 
 _NOT_XML = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
-"""Characters that can't even be escaped (XML 1.0, section 2.2). One in a torrent's comment would break a whole list."""
+"""Matches the characters that XML can't contain, even escaped (XML 1.0, section 2.2).
+
+One of them in a torrent's comment would make a whole list unreadable.
+"""
 
 
 def _to_bytes(xml: str) -> bytes:
@@ -32,7 +35,7 @@ def _to_bytes(xml: str) -> bytes:
 
 
 def _encode(value: Any) -> bytes:
-    """Return the element `value`. The library encodes only whole lists of parameters."""
+    """Encode a value as the XML element `<value>`. The library encodes only parameter lists, so their tags are cut."""
     text = xmlrpc.client.Marshaller().dumps([value])
     return _to_bytes(text.removeprefix("<params>\n<param>\n").removesuffix("</param>\n</params>\n"))
 
