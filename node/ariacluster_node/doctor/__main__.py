@@ -1,9 +1,10 @@
-"""`ariacluster doctor`: options and output."""
+"""The program behind `ariacluster doctor`: its options, and how it prints the findings."""
 
 import asyncio
 import contextlib
 import os
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any
 
@@ -17,7 +18,7 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Icon, indent_wrapped
 from ariacluster.domain.errors import ConfigError
-from ariacluster_node.doctor.finding import Finding, has_problem
+from ariacluster_node.doctor.finding import Finding, State, has_problem
 from ariacluster_node.doctor.runner import Doctor
 from ariacluster_node.system import logs
 
@@ -28,11 +29,15 @@ ICONS = {
     "skipped": Icon("–", "bright_black"),
 }
 
+_FAULTS: tuple[State, ...] = ("problem", "warning")
+"""The states of findings that the summary counts, the worst first."""
+
 _CHECK_WIDTH = 12
 """Width of the first column; the longest name of a check has 11 characters."""
 
 
 def format_finding(finding: Finding, width: int) -> list[Text]:
+    """Return the lines that show a finding and its advice on a terminal of this width."""
     icon = ICONS[finding.state]
     head = Text.assemble((f"{icon.symbol} ", icon.style), (f"{finding.check:<{_CHECK_WIDTH}}", "dim"))
     message = Text(plain(finding.message), style="dim" if finding.state == "skipped" else "")
@@ -44,10 +49,13 @@ def format_finding(finding: Finding, width: int) -> list[Text]:
 
 
 def summarize(findings: Sequence[Finding]) -> Text:
-    problems, warnings = (sum(f.state == state for f in findings) for state in ("problem", "warning"))
-    parts = [f"{n} {word}{'' if n == 1 else 's'}" for n, word in ((problems, "problem"), (warnings, "warning")) if n]
-    icon = ICONS["problem" if problems else "warning" if warnings else "ok"]
-    return Text(f"{' and '.join(parts)}." if parts else "No problems found.", style=icon.style)
+    """Return the last line of the output, such as "1 problem and 2 warnings.", in the color of the worst finding."""
+    counts = Counter(finding.state for finding in findings)
+    states = [state for state in _FAULTS if counts[state]]
+    if not states:
+        return Text("No problems found.", style=ICONS["ok"].style)
+    parts = [f"{counts[state]} {state}{'' if counts[state] == 1 else 's'}" for state in states]
+    return Text(f"{' and '.join(parts)}.", style=ICONS[states[0]].style)
 
 
 app = program()
@@ -69,7 +77,7 @@ def check(
     starting the node. This takes about five seconds and changes nothing. The exit code is 1 if
     there are problems, but 0 if there are only warnings.
     """
-    logs.configure("error", "text")  # warnings of the node's code are reported as findings
+    logs.configure("error", "text")  # The node's warnings would only repeat the findings.
     try:
         code = asyncio.run(_run(Doctor(given_settings(options), config), Output(output)))
     except ConfigError as error:

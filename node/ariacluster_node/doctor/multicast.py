@@ -1,4 +1,4 @@
-"""mDNS traffic on the LAN."""
+"""Check whether mDNS works on the LAN: send queries, listen for nodes, and find out in which direction packets get lost."""
 
 import asyncio
 import contextlib
@@ -24,50 +24,58 @@ PORT = 5353
 GROUP = {4: "224.0.0.251", 6: "ff02::fb"}
 
 ROUNDS = 2
+"""How often each query is sent, because packets get lost."""
 ROUND_S = 1.5
-"""Every query is sent twice because packets get lost. A responder repeats a multicast answer after one second at the earliest
-(RFC 6762 section 6)."""
+"""Time between two queries. A responder repeats a multicast answer after one second at the earliest (RFC 6762 section 6)."""
 
 _HOPS = 255
 _MAX_PACKET_BYTES = 9000
 _MAX_ANNOUNCEMENTS = 2000
-"""Limits memory in a packet flood. A LAN has far fewer in three seconds."""
+"""Limit of the announcements that are kept, in case of a packet flood. A LAN has far fewer in three seconds."""
 
 
 class SendResult(msgspec.Struct, frozen=True, kw_only=True):
-    """Multicast sent from one address of an interface. `looped_back`: our own query came back. `error`: why sending failed."""
+    """The outcome of sending multicast queries from one address of a network interface."""
 
     name: str
+    """The name of the interface."""
     address: str
     looped_back: bool = False
+    """Whether this machine has received its own query."""
     error: str = ""
+    """Why sending failed; empty if it worked."""
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):
-    """A node in an mDNS response. `addresses`: all that it announced. `round`: when it came, from 0.
-    `unicast`: sent to us alone, in answer to our query; otherwise it was sent to the multicast group."""
+    """One node, as an mDNS response has announced it."""
 
     node: NodeInfo
     addresses: frozenset[str]
+    """All IP addresses that the node announced."""
     round: int
+    """The round of queries in which the response came, from 0."""
     unicast: bool
+    """True if the response was sent to this program alone, and False if it was sent to the multicast group."""
 
 
 class MulticastResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The packets sent and received in `ROUNDS * ROUND_S` seconds. `error`: why listening failed."""
+    """The packets that were sent and received in `ROUNDS * ROUND_S` seconds."""
 
     sent: list[SendResult] = []
     announcements: list[Announcement] = []
     own_interfaces: list[Interface] = []
     error: str = ""
+    """Why this machine's interfaces could not be listed; empty if they could."""
 
 
 class _Sockets(NamedTuple):
-    """The sockets of one address: `unicast` has a port of its own, `multicast` is a member of the group."""
+    """The two UDP sockets that listen on one address of this machine."""
 
     interface: Interface
     unicast: socket.socket
+    """Has a port of its own, so nodes answer its queries directly."""
     multicast: socket.socket
+    """Is a member of the mDNS group, on port 5353."""
 
 
 async def listen(bind: str) -> MulticastResult:
@@ -95,13 +103,12 @@ class _Listener:
     async def listen(self) -> MulticastResult:
         loop = asyncio.get_running_loop()
         # IPv4 multicast is sent per address, IPv6 multicast per interface. The first address of an interface wins.
-        senders = {
-            (i.number, i.ip.version) if i.ip.version == 6 else (i.number, str(i.ip)): i
-            for i in reversed(self._own_interfaces)
-        }
-        ordered = sorted(senders.values(), key=self._own_interfaces.index)
+        senders: dict[tuple[int, str], Interface] = {}
+        for interface in self._own_interfaces:
+            address = "IPv6" if interface.ip.version == 6 else str(interface.ip)
+            senders.setdefault((interface.number, address), interface)
         with contextlib.ExitStack() as stack:
-            for interface in ordered:
+            for interface in senders.values():
                 try:
                     sockets = _open_sockets(interface, stack)
                 except OSError as error:
@@ -118,9 +125,12 @@ class _Listener:
                 await asyncio.sleep(ROUND_S)
         sent = [
             SendResult(
-                name=i.name, address=str(i.ip), looped_back=i in self._looped_back, error=self._errors.get(i, "")
+                name=interface.name,
+                address=str(interface.ip),
+                looped_back=interface in self._looped_back,
+                error=self._errors.get(interface, ""),
             )
-            for i in ordered
+            for interface in senders.values()
         ]
         return MulticastResult(sent=sent, announcements=self._announcements, own_interfaces=self._own_interfaces)
 
@@ -154,11 +164,15 @@ class _Listener:
 def parse_announcements(
     data: bytes, source: str, scope: int | None, own_interfaces: list[Interface], round: int, unicast: bool
 ) -> list[Announcement]:
-    """Return the nodes in an mDNS packet. `source`: the sender's address; `scope`: the interface number, for IPv6."""
+    """Return the nodes that an mDNS packet announces.
+
+    `source` is the sender's IP address. `scope` is the number of the receiving interface for IPv6, and None for IPv4.
+    """
     packet = DNSIncoming(data, (source, PORT), scope)
     if not packet.valid or not packet.is_response():
         return []
-    records = [record for record in packet.answers() if record.ttl > 0]  # 0: a goodbye (RFC 6762 section 10.1)
+    # A TTL of 0 says that the node is leaving (RFC 6762 section 10.1).
+    records = [record for record in packet.answers() if record.ttl > 0]
     texts = {record.key: record.text for record in records if isinstance(record, DNSText)}
     announcements = []
     for record in records:
@@ -172,7 +186,7 @@ def parse_announcements(
             txt = ServiceInfo(SERVICE, record.name, properties=texts[record.key]).properties
         except BadTypeInNameException:
             continue
-        # None for a node that listens on loopback only: other machines can't use it.
+        # A node that listens only on loopback has no reachable address. It is left out, because other machines can't use it.
         api_address = address_choice.reachable(scoped, own_interfaces)
         node = from_txt(record.name, dict(txt), record.port, api_address) if api_address else None
         if node is not None:
@@ -202,7 +216,7 @@ def _open_sockets(interface: Interface, stack: contextlib.ExitStack) -> _Sockets
         }
         family, own, group = socket.AF_INET6, ("::", 0), (GROUP[6], PORT, 0, interface.number)
     unicast, multicast = (stack.enter_context(socket.socket(family, socket.SOCK_DGRAM)) for _ in range(2))
-    for option in ("SO_REUSEADDR", "SO_REUSEPORT"):  # a node or avahi uses the port, too
+    for option in ("SO_REUSEADDR", "SO_REUSEPORT"):  # A node or avahi uses the port, too.
         if hasattr(socket, option):
             multicast.setsockopt(socket.SOL_SOCKET, getattr(socket, option), 1)
     for sock in (unicast, multicast):
@@ -210,7 +224,7 @@ def _open_sockets(interface: Interface, stack: contextlib.ExitStack) -> _Sockets
         for name, value in options.items():
             sock.setsockopt(level, name, value)
     unicast.bind(own)
-    # Bound to all addresses instead of the group's, it would take unicast packets away from the node or avahi.
+    # The socket is bound to the group's address. Bound to all addresses, it would take unicast packets from the node or avahi.
     multicast.bind(group)
     multicast.setsockopt(level, join, membership)
     return _Sockets(interface, unicast, multicast)
@@ -223,7 +237,10 @@ _FIREWALL = "Allow UDP port 5353 in the firewall (ufw allow 5353/udp, or firewal
 
 
 def evaluate_interfaces(result: MulticastResult) -> list[Finding]:
-    """Multicast works on an interface if it works on one of its addresses: with IPv4, nobody needs IPv6."""
+    """Report for each network interface whether multicast works on it.
+
+    One working address is enough: with IPv4, nobody needs IPv6.
+    """
     if result.error or not result.sent:
         reason = result.error or "no active network interface has a usable address"
         return [
@@ -281,7 +298,7 @@ def evaluate_discovery(result: MulticastResult, cluster: str, own_id: str) -> li
 def evaluate_ids(
     announcements: Iterable[Announcement], own_id: str, own_addresses: Collection[str], is_running: bool
 ) -> list[Finding]:
-    """Find ids that two nodes use. A node always announces the same port, and all of its addresses or a part of them.
+    """Report node ids that two nodes use, which happens when a data folder is copied.
 
     `own_id` is the id in the data folder of this machine; `is_running` says whether its node runs.
     """
@@ -309,12 +326,15 @@ def evaluate_ids(
     return findings
 
 
-def _is_same_node(one: Announcement, other: Announcement) -> bool:
-    return one.node.port == other.node.port and (one.addresses <= other.addresses or other.addresses <= one.addresses)
+def _is_same_node(first: Announcement, second: Announcement) -> bool:
+    """Return whether two announcements can be from one node, which has one port, and announces all or some of its addresses."""
+    if first.node.port != second.node.port:
+        return False
+    return first.addresses <= second.addresses or second.addresses <= first.addresses
 
 
 def other_nodes(announcements: Iterable[Announcement], own_id: str) -> list[NodeInfo]:
-    """Return the latest announcement of each other node, by name."""
+    """Return the latest announcement of each other node, sorted by name."""
     latest = {a.node.node_id: a.node for a in announcements if a.node.node_id != own_id}
     return sorted(latest.values(), key=lambda node: (node.node_name, node.node_id))
 
@@ -322,7 +342,8 @@ def other_nodes(announcements: Iterable[Announcement], own_id: str) -> list[Node
 def evaluate_directions(result: MulticastResult, reached: Collection[tuple[str, str, str]]) -> list[Finding]:
     """Check that multicast works in both directions between this machine and each node whose API answers.
 
-    `reached`: id, name and address of these nodes. Nodes on other networks are skipped: routers don't forward multicast.
+    `reached` has the id, name and address of each such node. Nodes on other networks are skipped, because routers don't
+    forward multicast.
     """
     if not any(sent.looped_back for sent in result.sent):
         return []

@@ -1,4 +1,4 @@
-"""Reach other nodes; versions, clocks, cluster problems."""
+"""Check the other nodes: whether their ports answer, their versions and clocks agree, and the cluster reports problems."""
 
 import asyncio
 import contextlib
@@ -28,15 +28,15 @@ from ariacluster_node.peers.node_info import Membership, NodeInfo
 T = TypeVar("T")
 
 TIMEOUT_S = 2.0
-"""A LAN answers in milliseconds, and a lost SYN is sent again after one second."""
+"""Time limit for reaching another node. A LAN answers in milliseconds, and a lost SYN is sent again after one second."""
 
 REFUSED = "refuses the connection"
-"""The machine answers, but nothing listens on the port."""
+"""The error text for a machine that answers, but has nothing listening on the port."""
 
 _MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 
 _DATE_RESOLUTION_S = 1.0
-"""The Date header has whole seconds only (RFC 9110 section 5.6.7)."""
+"""The precision of the Date header, which has whole seconds only (RFC 9110 section 5.6.7)."""
 
 
 class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,13 +52,14 @@ class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `StatusResource` that are needed here. `locked_out`: only node, version and cluster id are known."""
+    """The fields of `StatusResource` that are needed here."""
 
     node: NamedId
     cluster: ClusterFields
     version: str = ""
     problems: list[str] = []
     locked_out: bool = False
+    """True if the node has refused its status for lack of a token. Only node, version and cluster id are known then."""
 
 
 class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,14 +74,15 @@ class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """`clock_offset`: seconds that the node's clock is ahead of ours, or None if unknown. Accurate to about 0.5 s."""
+    """A node's answer to `GET /status`, with the difference between its clock and this machine's."""
 
     status: StatusFields
     clock_offset: float | None = None
+    """Seconds that the node's clock is ahead of ours, or None if unknown. Accurate to about 0.5 s."""
 
 
 class _LockedOut(Unavailable):
-    """The node needs a token."""
+    """A node has refused a request because its cluster is locked and the doctor has no token."""
 
 
 class NodeApi:
@@ -94,6 +96,7 @@ class NodeApi:
         await self._session.close()
 
     async def status(self, api_address: str) -> NodeResponse:
+        """Ask the node at `host:port` for its status. If it is locked, return the little that it tells everybody."""
         before = time.time()
         try:
             body, date = await self._get(api_address, routes.STATUS)
@@ -107,6 +110,7 @@ class NodeApi:
         return NodeResponse(status=status, clock_offset=clock_offset)
 
     async def members(self, api_address: str) -> list[MemberFields]:
+        """Return the members of the cluster that the node at `host:port` knows; none if it is locked."""
         try:
             body, _ = await self._get(api_address, routes.NODES)
         except _LockedOut:
@@ -114,7 +118,10 @@ class NodeApi:
         return _decode(body, list[MemberFields])
 
     async def _get(self, api_address: str, path: str) -> tuple[bytes, str]:
-        """Return the body and the Date header. Only the user's own nodes get a token: anybody can announce an address."""
+        """Send a GET to a node, and return the body and the Date header.
+
+        Only the user's own nodes on this machine get a token, because anybody can announce an address.
+        """
         url, token = await asyncio.to_thread(local_nodes.owner_access, f"http://{api_address}")
         try:
             async with self._session.get(url + path, headers=bearer_header(token), allow_redirects=False) as response:
@@ -179,33 +186,39 @@ CLOCKS = "clocks"
 CLUSTER = "cluster"
 
 MAX_CLOCK_OFFSET_S = 2.0
-"""Well above the error of the measurement, which is about 0.5 s."""
+"""Clocks that differ by more get a warning. This is well above the error of the measurement, which is about 0.5 s."""
 
 MAX_PROBES = 100
 
 
 class KnownNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A node to probe. `id` is empty if only the address is known. `raft_address` is `host:port`, or None if unknown.
-    `expected_online`: it has just announced itself, its cluster reports it as online, or the user named it."""
+    """Another node whose ports the doctor will probe."""
 
     id: str
+    """Empty if only the address is known."""
     name: str
     api_address: str
     raft_address: str | None = None
+    """`host:port`, or None if unknown."""
     expected_online: bool = False
+    """Whether the node should answer: it has just announced itself, its cluster calls it online, or the user named it."""
     offline_reason: str = ""
+    """Why the node is offline on purpose, such as `asleep`; otherwise empty."""
 
 
 class ProbeResult(msgspec.Struct, frozen=True, kw_only=True):
-    """`api_error` and `raft_error`: why a port can't be reached. They continue the sentence "NAME …"."""
+    """The outcome of connecting to another node's API port and Raft port."""
 
     node: KnownNode
     response: NodeResponse | None = None
     api_error: str = ""
+    """Why the API port can't be reached, as the rest of the sentence "NAME …"; empty if it can."""
     raft_error: str = ""
+    """Why the Raft port can't be reached, in the same form."""
 
     @property
     def name(self) -> str:
+        """The name that the node has given in its response, or else the one that was known before."""
         return self.response.status.node.name if self.response else self.node.name
 
 
@@ -216,7 +229,10 @@ def known_nodes(
     membership: Membership | None,
     join: Iterable[str],
 ) -> list[KnownNode]:
-    """Merge all sources, the most reliable first: mDNS, the cluster's members, the data folder, --join."""
+    """Return the nodes to probe, each once.
+
+    They come from these sources, the most reliable first: mDNS, the cluster's members, the data folder, and `--join`.
+    """
     raft_addresses, api_addresses = (membership.peers, membership.api_addresses) if membership else ({}, {})
     nodes: dict[str, KnownNode] = {}
     for node in discovered:
@@ -273,6 +289,7 @@ async def probe_nodes(api: NodeApi, nodes: Iterable[KnownNode]) -> list[ProbeRes
 
 
 def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
+    """Report the nodes that were reached, and give advice for each port that did not answer."""
     findings, reached = [], []
     for probe in probes:
         node = probe.node
@@ -310,7 +327,10 @@ def _reachability_advice(probe: ProbeResult) -> str:
 
 
 def evaluate_versions(versions: Mapping[str, str], running_version: str | None) -> list[Finding]:
-    """`versions`: of the other nodes, by name. `running_version`: of the node on this machine, None if none runs."""
+    """Warn if the nodes run different versions, or if this machine's node runs another one than is installed.
+
+    `versions` has those of the other nodes by name. `running_version` is None if no node runs on this machine.
+    """
     findings = []
     if running_version is not None and running_version != __version__:
         findings.append(
@@ -340,7 +360,10 @@ def evaluate_versions(versions: Mapping[str, str], running_version: str | None) 
 
 
 def evaluate_clocks(offsets: Mapping[str, float]) -> list[Finding]:
-    """`offsets`: seconds that the clock of each node is ahead of ours, by name."""
+    """Warn about clocks that differ. If most other nodes agree with each other, blame this machine's clock.
+
+    `offsets` has the seconds that each node's clock is ahead of ours, by name.
+    """
     wrong = {name: offset for name, offset in offsets.items() if abs(offset) > MAX_CLOCK_OFFSET_S}
     if not wrong:
         return [ok(CLOCKS, f"The clocks agree within {MAX_CLOCK_OFFSET_S:g} seconds.")] if offsets else []
@@ -387,10 +410,12 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
             )
         ]
     reported = [Finding(CLUSTER, "warning", text) for text in status.problems]
-    if cluster.private and reported:  # the first one says so, and being away is no fault
+    if cluster.private and reported:
+        # The first problem only says that this laptop is away from home, which is no fault.
         return [ok(CLUSTER, reported[0].message), *reported[1:]]
     if (cluster.standalone or not cluster.has_quorum) and reported:
-        return reported  # the first one says that the node works on its own, and names the missing voters
+        # The first problem already says that the node works on its own, and names the missing voters.
+        return reported
     members = f"{cluster.members} node{'' if cluster.members == 1 else 's'}"
     if cluster.leader is None:
         finding = problem(

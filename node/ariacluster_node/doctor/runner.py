@@ -41,19 +41,22 @@ def load_settings(
         if name.startswith(ENVIRONMENT) and name.removeprefix(ENVIRONMENT) not in NOT_SETTINGS
     ]
     file = file or node_settings.default_file(environment)
-    sources = [f"the settings file {file}"] if file else []
-    sources += [f"the environment ({', '.join(sorted(variables))})"] if variables else []
-    sources += ["the command line"] if any(value is not None for value in flags.values()) else []
+    sources = []
+    if file:
+        sources.append(f"the settings file {file}")
+    if variables:
+        sources.append(f"the environment ({', '.join(sorted(variables))})")
+    if any(value is not None for value in flags.values()):
+        sources.append("the command line")
     try:
         settings = listening_sockets.choose_ports(node_settings.load(flags, environment, file))
     except StartFailed as error:
         advice = "Correct this first: the node does not start. The other checks use the defaults instead."
         try:
-            return listening_sockets.choose_ports(node_settings.load(flags, {})), problem(
-                SETTINGS, error.detail, advice
-            )
+            fallback = listening_sockets.choose_ports(node_settings.load(flags, {}))
         except StartFailed:
-            return listening_sockets.choose_ports(Settings()), problem(SETTINGS, error.detail, advice)
+            fallback = listening_sockets.choose_ports(Settings())
+        return fallback, problem(SETTINGS, error.detail, advice)
     origin = f"Settings from {', '.join(sources)}" if sources else "All settings are defaults"
     text = (
         f"Cluster {settings.cluster!r}, API on port {settings.port}, downloads in {settings.download_folder}. {origin}."
@@ -65,7 +68,7 @@ def _find_running(flags: Mapping[str, Any]) -> tuple[local_nodes.RunningNode, Se
     """Return the first node on this machine that agrees with all given flags, and its settings."""
     given = {name: value for name, value in flags.items() if value is not None}
     for node in local_nodes.running():
-        with contextlib.suppress(msgspec.ValidationError):  # a node of another version
+        with contextlib.suppress(msgspec.ValidationError):  # A node of another version may have other settings.
             settings = msgspec.convert(node.settings, Settings)
             if msgspec.structs.replace(settings, **given).for_other_programs() == settings.for_other_programs():
                 return node, settings
@@ -89,11 +92,12 @@ class _OwnNode(NamedTuple):
 
 
 class Doctor:
-    """Run the checks once. `timed_out` is set if one did not end in time; a thread may still hang in it."""
+    """Run all checks once, with the settings that these flags and this settings file give."""
 
     def __init__(self, flags: Mapping[str, Any], file: Path | None) -> None:
         self.settings, self._settings_finding = load_settings(flags, file)
         self.timed_out = False
+        """Whether a check did not end in time. A thread may still hang in it."""
         self._failures: list[Finding] = []
 
     async def findings(self, on_progress: Callable[[str], None] = lambda step: None) -> AsyncIterator[Finding]:
@@ -138,7 +142,7 @@ class Doctor:
             yield finding
 
     def _check_ports(self, own: _OwnNode, ports: list[this_machine.Port]) -> list[Finding]:
-        if not ports:  # the inspection has failed
+        if not ports:  # The inspection has failed, and has its own finding.
             return []
         return self._evaluate(this_machine.PORTS, lambda: this_machine.evaluate_ports(ports, own.data, own.running_id))
 
@@ -187,7 +191,7 @@ class Doctor:
         return asyncio.create_task(self._inspect(check, inspection, default))
 
     async def _inspect(self, check: str, inspection: Awaitable[T], default: T) -> T:
-        """Return the facts, or `default` after adding a finding with the reason."""
+        """Await an inspection and return its facts. If it fails or takes too long, note a finding and return `default`."""
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
                 return await inspection
@@ -200,7 +204,7 @@ class Doctor:
                     "Check whether a disk or a network share hangs.",
                 )
             )
-        except Exception as error:  # the other checks are still useful
+        except Exception as error:  # The other checks are still useful.
             self._failures.append(_failed(check, error))
         return default
 

@@ -1,4 +1,4 @@
-"""aria2c, folders, ports of this machine."""
+"""Check this machine: its aria2c, its data folder, download folder and Hugging Face cache, and its ports."""
 
 import asyncio
 import contextlib
@@ -40,16 +40,19 @@ INSTALL_ARIA2 = (
 
 
 class Aria2(msgspec.Struct, frozen=True, kw_only=True):
-    """The aria2c program. `version_problem`: why its version is not good enough. `error`: why no usable program was found."""
+    """The facts about the aria2c that a node would use."""
 
     path: Path = Path()
     version: str = ""
     features: tuple[str, ...] = ()
     version_problem: str = ""
+    """Why this version is not good enough; empty if it is."""
     error: str = ""
+    """Why no usable program was found; empty if one was."""
 
 
 async def inspect_aria2(configured: Path | None) -> Aria2:
+    """Find aria2c as a node does, and ask it for its version and features. `configured` is the path of `--aria2c`."""
     try:
         program = await locate(configured)
     except StartFailed as error:
@@ -68,6 +71,7 @@ def parse_features(output: str) -> tuple[str, ...]:
 
 
 def evaluate_aria2(aria2: Aria2) -> list[Finding]:
+    """Report whether aria2c is missing, lacks features, or is too old."""
     if aria2.error:
         return [problem(ARIA2, aria2.error, "Or set the path of another aria2c with --aria2c.")]
     program = f"{aria2.path} is aria2 {aria2.version}"
@@ -108,18 +112,23 @@ LOW_SPACE = 5 * MIN_FREE
 """Warn below this number of free bytes. The node stops taking tasks at `MIN_FREE`."""
 
 ABANDONED_DAYS = 30
-"""Partial downloads of another node that are unchanged for this long may be abandoned. Only its successor takes them."""
+"""Age from which the doctor warns about another node's partial downloads in a shared download folder.
+
+Only that node or its successor continues them, so they stay forever if it is gone.
+"""
 
 
 class Folder(msgspec.Struct, frozen=True, kw_only=True):
-    """A folder that exists or can be created. `free`: bytes available to this user. `error`: why it can't be inspected."""
+    """The facts about a folder that a node needs. For a missing folder, they are those of its nearest existing parent."""
 
     path: Path
     exists: bool = False
     is_folder: bool = True
     writable: bool = True
     free: int = 0
+    """Bytes that are available to this user."""
     error: str = ""
+    """Why the folder can't be inspected; empty if it can."""
 
 
 class Lock(msgspec.Struct, frozen=True):
@@ -129,37 +138,41 @@ class Lock(msgspec.Struct, frozen=True):
 
 
 class DataFolderInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """`damage`: the error with which a node would refuse to start."""
+    """The facts about a node's data folder, and about the node that it belongs to."""
 
     folder: Folder
     lock: Lock | None = None
     node_id: str = ""
     membership: Membership | None = None
     damage: str = ""
+    """The error with which a node would refuse to start; empty if there is none."""
     is_outdated: bool = False
-    """An older version has written it, so a backup would not help."""
+    """True if the damage is only that an older version has written the folder, so that a backup would not help."""
 
 
 class DownloadFolder(msgspec.Struct, frozen=True, kw_only=True):
-    """`same_disk`: the staging folder is on the same file system, so finished files can be renamed into place.
-    `replaced`: why this is not the folder that the node used before, and `replaced_advice` what to do if that is intended.
-    `abandoned`: ids of nodes whose partial downloads have not changed for `ABANDONED_DAYS`."""
+    """The facts about a node's download folder."""
 
     folder: Folder
     same_disk: bool = True
+    """Whether the staging folder is on the same file system, so that finished files can be renamed into place."""
     replaced: str = ""
+    """A message that says why this is not the folder that the node used before; empty if it is."""
     replaced_advice: str = ""
+    """A message that says what to do if the folder was replaced on purpose."""
     abandoned: tuple[str, ...] = ()
+    """The ids of the nodes whose partial downloads have not changed for `ABANDONED_DAYS`."""
 
 
 async def inspect_data(path: Path) -> DataFolderInfo:
+    """Read a node's identity, membership and lock from its data folder, and check its Raft log."""
     folder = await asyncio.to_thread(_inspect_folder, path)
     if not folder.exists or not folder.is_folder or folder.error:
         return DataFolderInfo(folder=folder)
     data_folder, node_id, membership = DataFolder(path), "", None
     try:
         lock = await asyncio.to_thread(_inspect_lock, path / "node.lock")
-        if await asyncio.to_thread((path / "identity.json").exists):  # identity() would create the file
+        if await asyncio.to_thread((path / "identity.json").exists):  # `identity()` would create a missing file.
             node_id = (await data_folder.identity()).node_id
         membership = await data_folder.membership()
         await data_folder.check_log(membership)
@@ -174,7 +187,7 @@ async def inspect_data(path: Path) -> DataFolderInfo:
 
 
 def evaluate_data(data: DataFolderInfo, cluster: str) -> list[Finding]:
-    """`cluster`: the cluster name in the settings."""
+    """Report whether a node could start with this data folder. `cluster` is the cluster name in the settings."""
     folder = data.folder
     if unusable := _evaluate_folder(DATA, "data folder", "--data", folder):
         return [unusable]
@@ -215,11 +228,12 @@ def evaluate_data(data: DataFolderInfo, cluster: str) -> list[Finding]:
 
 
 async def inspect_downloads(path: Path, data: Path) -> DownloadFolder:
-    """`data`: the node's data folder."""
+    """Collect the facts about the download folder at `path`. `data` is the node's data folder."""
     return await asyncio.to_thread(_inspect_downloads, path, data)
 
 
 def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
+    """Report whether the download folder is usable and has room, and warn about other nodes' abandoned downloads."""
     folder = downloads.folder
     if downloads.replaced:
         return [problem(DOWNLOADS, to_text(downloads.replaced), to_text(downloads.replaced_advice))]
@@ -265,10 +279,12 @@ def evaluate_downloads(downloads: DownloadFolder, own_id: str) -> list[Finding]:
 
 
 async def inspect_hf_cache(path: Path | None) -> Folder | None:
+    """Collect the facts about the Hugging Face cache; None if the node links no models into one."""
     return await asyncio.to_thread(_inspect_folder, path) if path else None
 
 
 def evaluate_hf_cache(folder: Folder) -> list[Finding]:
+    """Report whether the node can link models into the Hugging Face cache."""
     unusable = _evaluate_folder(HF_CACHE, "Hugging Face cache", "--hf-cache", folder)
     return [unusable or ok(HF_CACHE, f"Models are linked into {folder.path}.")]
 
@@ -318,13 +334,13 @@ def _inspect_downloads(path: Path, data: Path) -> DownloadFolder:
     same_disk = True
     abandoned: tuple[str, ...] = ()
     if folder.exists and not folder.error:
-        with contextlib.suppress(OSError):  # no staging folder yet
+        with contextlib.suppress(OSError):  # There may be no staging folder yet.
             staging = (path / STAGING).lstat()
             same_disk = stat.S_ISDIR(staging.st_mode) and staging.st_dev == path.stat().st_dev
             abandoned = tuple(sorted(node.name for node in (path / STAGING).iterdir() if _is_abandoned(node)))
     marker = Marker(path.absolute(), data / SAVED_FILE)
     replaced = ""
-    with contextlib.suppress(OSError):  # not readable for this user: `folder.error` has the reason
+    with contextlib.suppress(OSError):  # If this user can't read the folder, `folder.error` has the reason.
         replaced = marker.problem()
     return DownloadFolder(
         folder=folder, same_disk=same_disk, replaced=replaced, replaced_advice=marker.advice, abandoned=abandoned
@@ -332,13 +348,16 @@ def _inspect_downloads(path: Path, data: Path) -> DownloadFolder:
 
 
 def _is_abandoned(staging: Path) -> bool:
-    """Whether a node's staging folder has only old downloads. aria2 replaces the control file of a running one every second."""
+    """Return whether all downloads in a node's staging folder are older than `ABANDONED_DAYS`.
+
+    The folder of a running download is never old, because aria2 replaces its control file every second.
+    """
     changes = [folder.stat().st_mtime for folder in staging.glob("*/data")]
     return bool(changes) and max(changes) < time.time() - ABANDONED_DAYS * 86400
 
 
 def _inspect_lock(path: Path) -> Lock | None:
-    """Return the lock on the file, None if there is none. Takes a shared lock for a moment."""
+    """Return the lock that a running node holds on this file, or None. The test takes a shared lock for a moment."""
     try:
         lock = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -357,16 +376,18 @@ PORTS = "ports"
 
 
 class Port(msgspec.Struct, frozen=True, kw_only=True):
-    """`in_use`: a program listens there; `pid` and `program` are known if the system allows it.
-    `error`: why a node can't listen there for any other reason."""
+    """The facts about a TCP port that a node would listen on."""
 
     number: int
     purpose: str
     option: str
+    """The command-line option that chooses this port."""
     in_use: bool = False
+    """Whether a program listens there. `pid` and `program` name it, if the system tells."""
     pid: int | None = None
     program: str = ""
     error: str = ""
+    """Why a node can't listen there, for any other reason than `in_use`."""
 
 
 async def inspect_ports(settings: Settings) -> list[Port]:
@@ -380,7 +401,10 @@ async def inspect_ports(settings: Settings) -> list[Port]:
 
 
 def evaluate_ports(ports: list[Port], data: DataFolderInfo, running_id: str | None) -> list[Finding]:
-    """`running_id`: the id of the node that answers at this machine's API port, None if none does."""
+    """Report whether each port is free, used by this node, or taken by another program.
+
+    `running_id` is the id of the node that answers at this machine's API port, or None if none does.
+    """
     is_own = running_id is not None and running_id == data.node_id
     api_port = ports[0]
     other_pid = None if running_id is None or is_own else api_port.pid
@@ -413,13 +437,19 @@ def evaluate_ports(ports: list[Port], data: DataFolderInfo, running_id: str | No
 
 
 def _evaluate_port(port: Port, data: DataFolderInfo, is_own: bool, is_other_node: bool) -> Finding:
-    """`is_own`: the node with this data folder runs. `is_other_node`: the port is used by another node on this machine."""
+    """Return the finding for one port.
+
+    `is_own` says that the node with this data folder runs. `is_other_node` says that another node on this machine has the port.
+    """
     name = f"Port {port.number} ({port.purpose})"
     if port.error:
         return problem(PORTS, port.error, "Set --bind to an address of this machine, and use ports from 1024 up.")
     if not port.in_use:
         return ok(PORTS, f"{name} is free.")
-    if port.pid == data.lock.pid if port.pid and data.lock and data.lock.pid else is_own:
+    node_pid = data.lock.pid if data.lock else None
+    are_pids_known = port.pid and node_pid
+    is_used_by_own_node = port.pid == node_pid if are_pids_known else is_own
+    if is_used_by_own_node:
         return ok(PORTS, f"{name} is used by the running node.")
     if is_other_node:
         return warning(PORTS, f"{name} is used by the same node.", f"Choose another with {port.option} NUMBER.")
