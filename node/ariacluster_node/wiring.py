@@ -110,9 +110,10 @@ from ariacluster_node.worker.collaborators import WorkerContext
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.download_space import DownloadSpace
 from ariacluster_node.worker.group_downloads import GroupDownloads
-from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.worker.handoff import HandoffSource
 from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.incidents import Incidents
+from ariacluster_node.worker.incoming_transfers import IncomingTransfers
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.staging_index import StagingIndex
@@ -260,7 +261,7 @@ class Wiring:
             staging=StagingIndex(storage, now),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
             checks=BackgroundChecks(origin_probe, storage, local_servers),
-            handoffs=HandoffTarget(replica, storage, adapters.peer_client, self.bandwidth),
+            transfers=IncomingTransfers(replica, storage, adapters.peer_client, self.bandwidth),
             errors=TaskErrors(replica, fails=replica.is_assigned_here),
             on_staging_deleted=self.copy_keeper.on_staging_deleted,
         )

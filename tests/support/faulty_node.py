@@ -40,7 +40,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "verify": (linked_documents, "_check", lambda job, *_: job.gid),
     "flush": (FinishedDownloads, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_run", lambda _self, manifest, _: manifest.task),
-    "transfer": (handoff.HandoffTarget, "_hand_off", lambda _self, task: task.id),
+    "transfer": (handoff.HandoffTarget, "fetch", lambda _self, task, _: task.id),
     "copy": (CopyWork, "fetch", lambda _self, task, _: task.id),
     "place": (copy_placement, "plan", lambda task, *_: task.id),
     "delete": (CopyWork, "delete", lambda _self, task_id, *_: task_id),

@@ -10,8 +10,8 @@ from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks
 from ariacluster_node.worker.download_space import DownloadSpace
-from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
+from ariacluster_node.worker.incoming_transfers import IncomingTransfers
 from ariacluster_node.worker.staging_index import StagingIndex
 
 
@@ -25,6 +25,6 @@ class WorkerContext:
     space: DownloadSpace
     health: HealthMonitor
     checks: BackgroundChecks
-    handoffs: HandoffTarget
+    transfers: IncomingTransfers
     errors: TaskErrors
     on_staging_deleted: Callable[[list[str]], None] = lambda _task_ids: None

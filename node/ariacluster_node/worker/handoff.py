@@ -1,31 +1,24 @@
-"""Get a task's data from the cluster instead of its origin: the partial download of another node, which `HandoffSource` sends,
-or the finished file of another task with the same request."""
+"""Hand off a partial download from one node to another when its task moves, so that the download needn't start over."""
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
-import msgspec
 import structlog
 
-from ariacluster.domain import aria2_options
 from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
-from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.state.file_locations import folders_of, senders_of
+from ariacluster_node.files.peer_transfers import PeerSource
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Listing, PublishRequest, Source, StagedFile
-from ariacluster_node.system.concurrency import Throttle, race
-from ariacluster_node.worker.reconcile import Transfer, content_hash
+from ariacluster_node.storage.interface import DownloadStorage, Listing, Source
+from ariacluster_node.system.concurrency import race
 
 log = structlog.get_logger()
 
 RETRY_DELAY_S = 0.5
-"""Seconds between retries."""
+"""Seconds between two checks whether the sending node is still in the cluster."""
 
 RELEASE_TIMEOUT_S = 60.0
 """Seconds to wait for the other node's aria2 to stop the download."""
@@ -34,88 +27,23 @@ STALL_TIMEOUT_S = 30.0
 """Seconds without an answer after which a hand-off is abandoned. The download then starts from the beginning."""
 
 CACHE_SIZE = 16
-"""Tasks whose file lists are kept between requests."""
-
-_REUSED = "file"
-"""The path of a reused file in the staging folder."""
+"""Number of offered downloads whose file lists are kept between requests."""
 
 
 class HandoffTarget:
-    """Runs the transfers into staging folders, in the task group given to `attach`. `states` returns their progress."""
+    """The receiving end of hand-offs: it fetches a task's partial download from the node that ran the task before."""
 
-    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient, bandwidth: Bandwidth) -> None:
+    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient) -> None:
         self._replica = replica
         self._storage = storage
         self._peers = peers
-        self._bandwidth = bandwidth
-        self._group: asyncio.TaskGroup | None = None
-        self._states: dict[str, Transfer] = {}
-        self._work: dict[str, asyncio.Task[None]] = {}
-        self._running: dict[str, transfer.Transfer] = {}
-        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self._on_end: Callable[[], None] = lambda: None
-        self.on_error: Callable[[str, Exception], None] = lambda _task_id, _error: None
-        """Called with the task's id after an unexpected error. The transfer is forgotten."""
 
-    def attach(self, group: asyncio.TaskGroup, on_end: Callable[[], None]) -> None:
-        """Drop all transfers and run new ones in `group`. `on_end` is called when a transfer ends."""
-        self._states, self._work, self._running = {}, {}, {}
-        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self._group, self._on_end = group, on_end
+    async def fetch(self, task: Task, receive: Callable[[Source], Awaitable[Listing]]) -> int:
+        """Fetch the partial download from `task.holder`, and return its length in bytes.
 
-    def states(self) -> dict[str, Transfer]:
-        """Return the state of each transfer by task id, including ended ones until they are dropped."""
-        return self._states | {
-            task_id: msgspec.structs.replace(
-                self._states[task_id],
-                total=self._whole_size(task_id, running.total),
-                completed=running.completed,
-                speed=running.speed,
-            )
-            for task_id, running in self._running.items()
-        }
+        `receive` copies the files of a source into the task's staging folder.
+        """
 
-    def _whole_size(self, task_id: str, transfer_bytes: int) -> int:
-        """Return the size of the task's files, 0 if it is unknown. A hand-off carries only the part that is downloaded."""
-        task = self._replica.state.tasks.get(task_id)
-        return task.size if task and not task.source else transfer_bytes
-
-    def begin(self, task: Task, name: str = "") -> None:
-        """Fetch the file of the task's source, which is to get this `name`, or else its partial download."""
-        assert self._group is not None  # the worker runs
-        self._states[task.id] = Transfer(attempt=task.attempt)
-        self._work[task.id] = self._group.create_task(self._run(task, name))
-
-    async def drop(self, task_id: str) -> None:
-        """Cancel and forget a transfer. It writes no more when this returns."""
-        if (work := self._work.pop(task_id, None)) is not None:
-            work.cancel()
-            await asyncio.wait({work})
-        self._states.pop(task_id, None)
-
-    async def _run(self, task: Task, name: str) -> None:
-        try:
-            try:
-                length = await (self._reuse(task, name) if task.source else self._hand_off(task))
-                log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
-            except AriaClusterError as error:
-                log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
-                length = None
-                await self._delete_partial(task.id)
-            self._states[task.id] = Transfer(
-                attempt=task.attempt,
-                ended=True,
-                succeeded=length is not None,
-                total=self._whole_size(task.id, length or 0),
-                completed=length or 0,
-            )
-        except Exception as error:
-            self._states.pop(task.id, None)
-            self.on_error(task.id, error)
-        finally:
-            self._on_end()
-
-    async def _hand_off(self, task: Task) -> int:
         def locate() -> tuple[FilesRef, list[Member]]:
             member = self._replica.state.members.get(task.holder or "")
             if member is None or member.lost_since:
@@ -123,64 +51,18 @@ class HandoffTarget:
             return FilesRef(task.id, FilesKind.PARTIAL, str(task.attempt)), [member]
 
         async def watch_holder() -> None:
-            """Raise `NotFound` if the other node is lost while it lists its files: that request has a long timeout."""
+            """Raise `NotFound` as soon as the sending node is lost, because a request for its files has a long timeout."""
             while locate():  # noqa: ASYNC110
                 await asyncio.sleep(RETRY_DELAY_S)
 
         async def fetch() -> None:
             patience: dict[type[AriaClusterError], float] = {NotReady: RELEASE_TIMEOUT_S, Unavailable: STALL_TIMEOUT_S}
-            listings.append(await self._fetch(task, PeerSource(self._peers, locate, patience=patience)))
+            listings.append(await receive(PeerSource(self._peers, locate, patience=patience)))
 
         listings: list[Listing] = []
         await race(fetch(), watch_holder())
         await self._storage.finish_receiving(task.id, listings[0])
         return listings[0].length
-
-    async def _reuse(self, task: Task, name: str) -> int:
-        """Make the file of the task's source the complete download of this one."""
-        source = self._replica.state.tasks.get(task.source)
-        result = source.result if source else None
-
-        def locate() -> tuple[FilesRef, list[Member]]:
-            current = self._replica.state.tasks.get(task.source)
-            if current is None or result is None or current.result != result:
-                raise NotFound("failure.copy")
-            senders = senders_of(current, folders_of(self._replica.state.members))
-            return FilesRef(current.id, FilesKind.STORED, result.manifest), senders
-
-        def limit() -> int:
-            options = self._replica.state.tasks.get(task.id, task).spec.options  # it changes without a new attempt
-            return int(aria2_options.size().normalize(options.get("max-download-limit", "0")))
-
-        listing = await self._fetch(task, PeerSource(self._peers, locate), Throttle(limit), self._bandwidth.throttle)
-        if result is None or [(file.size, file.length) for file in listing.files] != [(result.total_bytes,) * 2]:
-            raise NotFound("failure.copy")
-        modified = listing.files[0].modified if task.spec.options.get("remote-time") == "true" else 0
-        listing = Listing(files=(transfer.whole_file(_REUSED, result.total_bytes, modified),))
-        await self._storage.finish_receiving(task.id, listing, task.spec.checksum)
-        files = (StagedFile(_REUSED, name),)
-        await self._storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))
-        return listing.length
-
-    async def _fetch(self, task: Task, source: Source, *throttles: Throttle) -> Listing:
-        incoming = await self._storage.begin_receiving(task.id)
-        running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)
-        try:
-            with self._bandwidth.used_by(running):
-                return await running.run()
-        finally:
-            self._running.pop(task.id, None)
-
-    async def _delete_partial(self, task_id: str) -> None:
-        """Delete an incomplete transfer, which aria2 can't use. Repeat until that succeeds."""
-        while True:
-            try:
-                await self._storage.open(task_id, discard_existing=True)
-            except AriaClusterError as error:
-                log.warning("partial transfer not removed", task=task_id, reason=error.detail)
-                await asyncio.sleep(RETRY_DELAY_S)
-            else:
-                return
 
 
 class HandoffSource:

@@ -70,11 +70,11 @@ class ActionRunner:
         self._staging = context.staging
         self._health = context.health
         self._checks = context.checks
-        self._handoffs = context.handoffs
+        self._transfers = context.transfers
         self._resumed: set[str] = set()
         self._suspects: dict[str, float] = {}
         """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
-        self._handoffs.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
+        self._transfers.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
         self._completion = completion
         self._on_deleted = context.on_staging_deleted
         self.on_progress: Callable[[], None] = lambda: None
@@ -274,7 +274,7 @@ class ActionRunner:
             if answer.connection_error:  # this node couldn't continue the download either
                 return [attempt_failed(task, retry.NO_CONNECTION, answer.connection_error)]
         if self._replica.is_assigned_here(task):
-            self._handoffs.begin(task)
+            self._transfers.begin(task)
             self._staging.entries[task.id] = StagingFolder(None)
         return []
 
@@ -284,13 +284,13 @@ class ActionRunner:
             return []
         if not ((probe := answer.probe) and is_up_to_date(self._replica.state.tasks.get(task.source), probe)):
             return [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
-        self._handoffs.begin(task, probe.name)
+        self._transfers.begin(task, probe.name)
         self._staging.entries[task.id] = StagingFolder(None)
         return [file_info_command(task, probe.size, probe.validator), Start(task.id, task.attempt, probe.size)]
 
     async def _stop_transfers(self, actions: Sequence[StopTransfer]) -> list[Outcome]:
         for action in actions:
-            await self._handoffs.drop(action.task_id)
+            await self._transfers.drop(action.task_id)
         return [[] for _ in actions]
 
     async def _report_transferred(self, actions: Sequence[ReportTransferred]) -> list[Outcome]:
@@ -299,9 +299,9 @@ class ActionRunner:
     async def _end_transfer(self, task: Task) -> list[Command]:
         if not task.source:
             return [HandoffDone(task.id, task.attempt)]
-        if not self._handoffs.states()[task.id].succeeded:
+        if not self._transfers.states()[task.id].succeeded:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]
-        await self._handoffs.drop(task.id)
+        await self._transfers.drop(task.id)
         self._staging.invalidate()  # the next round finds the complete download, and publishes it
         self.on_progress()
         return []

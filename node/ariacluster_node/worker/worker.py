@@ -71,7 +71,7 @@ class Worker:
         self._aria2 = context.aria2
         self._health = context.health
         self._checks = context.checks
-        self._handoffs = context.handoffs
+        self._transfers = context.transfers
         self._staging = context.staging
         self._space = context.space
         self._errors = context.errors
@@ -126,7 +126,7 @@ class Worker:
             for gid, download in self._aria2.downloads.items()
             if self._aria2.attempts.get(gid)
         }
-        for task_id, transfer in self._handoffs.states().items():
+        for task_id, transfer in self._transfers.states().items():
             progress[task_id] = Progress(
                 attempt=transfer.attempt,
                 completed=transfer.completed,
@@ -161,7 +161,7 @@ class Worker:
         self._staging.forget()  # an earlier run may have been cancelled half-way
         self._space.close()
         async with asyncio.TaskGroup() as group:
-            self._handoffs.attach(group, self._wake)
+            self._transfers.attach(group, self._wake)
             self._checks.attach(group, self._wake)
             last_error, pause = "", 0.0
             while True:
@@ -265,7 +265,7 @@ class Worker:
             return False
         await staging.adopt(self._replica.state.record_of(self._me).aliases)
         if staging.is_due:
-            await staging.scan(self._handoffs.states())
+            await staging.scan(self._transfers.states())
             for gid in self._aria2.forget_missing(staging.entries):
                 log.warning("staging folder missing", task=gid)
         return True
@@ -335,7 +335,7 @@ class Worker:
             self._aria2.attempts,
             self._staging.entries,
             self._replica.state.tasks,
-            self._handoffs.states(),
+            self._transfers.states(),
             held=held,
             probes={one.probe for outages in self._replica.state.outages.values() for one in outages.values()},
             full=not self._health.writable or bool(self._cap_problem),

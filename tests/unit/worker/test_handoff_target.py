@@ -28,7 +28,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import BLOCK_BYTES
-from ariacluster_node.worker import handoff, health
+from ariacluster_node.worker import handoff, health, incoming_transfers
 from ariacluster_node.worker import worker as worker_module
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.fakes.peer_client import FakePeerClient
@@ -43,6 +43,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
     monkeypatch.setattr(health, "CHECK_INTERVAL_S", 0.005)
     monkeypatch.setattr(handoff, "RETRY_DELAY_S", 0.005)
+    monkeypatch.setattr(incoming_transfers, "DELETE_RETRY_S", 0.005)
     monkeypatch.setattr(peer_transfers, "RETRY_DELAY_S", 0.005)
 
 

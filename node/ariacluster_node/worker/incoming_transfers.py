@@ -1,0 +1,133 @@
+"""Run the transfers that bring a task's data from another node instead of from its server, and track their progress.
+
+A transfer is either a hand-off of a partial download (`handoff.py`) or the reuse of a finished file (`reuse.py`).
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import Task
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
+from ariacluster_node.files.peer_transfers import Bandwidth
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage import transfer
+from ariacluster_node.storage.interface import DownloadStorage, Listing, Source
+from ariacluster_node.system.concurrency import Throttle
+from ariacluster_node.worker.handoff import HandoffTarget
+from ariacluster_node.worker.reconcile import Transfer
+from ariacluster_node.worker.reuse import FileReuse
+
+log = structlog.get_logger()
+
+DELETE_RETRY_S = 0.5
+"""Seconds between attempts to delete the files of an abandoned transfer."""
+
+
+class IncomingTransfers:
+    """Runs the transfers into staging folders, in the task group given to `attach`. `states` returns their progress."""
+
+    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient, bandwidth: Bandwidth) -> None:
+        self._replica = replica
+        self._storage = storage
+        self._handoff = HandoffTarget(replica, storage, peers)
+        self._reuse = FileReuse(replica, storage, peers, bandwidth)
+        self._bandwidth = bandwidth
+        self._group: asyncio.TaskGroup | None = None
+        self._states: dict[str, Transfer] = {}
+        self._work: dict[str, asyncio.Task[None]] = {}
+        self._running: dict[str, transfer.Transfer] = {}
+        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self._on_end: Callable[[], None] = lambda: None
+        self.on_error: Callable[[str, Exception], None] = lambda _task_id, _error: None
+        """Called with the task's id after an unexpected error. The transfer is forgotten."""
+
+    def attach(self, group: asyncio.TaskGroup, on_end: Callable[[], None]) -> None:
+        """Drop all transfers and run new ones in `group`. `on_end` is called when a transfer ends."""
+        self._states, self._work, self._running = {}, {}, {}
+        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self._group, self._on_end = group, on_end
+
+    def states(self) -> dict[str, Transfer]:
+        """Return the state of each transfer by task id, including ended ones until they are dropped."""
+        return self._states | {
+            task_id: msgspec.structs.replace(
+                self._states[task_id],
+                total=self._whole_size(task_id, running.total),
+                completed=running.completed,
+                speed=running.speed,
+            )
+            for task_id, running in self._running.items()
+        }
+
+    def _whole_size(self, task_id: str, transfer_bytes: int) -> int:
+        """Return the size of the task's files, 0 if it is unknown. A hand-off carries only the part that is downloaded."""
+        task = self._replica.state.tasks.get(task_id)
+        return task.size if task and not task.source else transfer_bytes
+
+    def begin(self, task: Task, name: str = "") -> None:
+        """Fetch the file of the task's source, which is to get this `name`, or else its partial download."""
+        assert self._group is not None  # the worker runs
+        self._states[task.id] = Transfer(attempt=task.attempt)
+        self._work[task.id] = self._group.create_task(self._run(task, name))
+
+    async def drop(self, task_id: str) -> None:
+        """Cancel and forget a transfer. It writes no more when this returns."""
+        if (work := self._work.pop(task_id, None)) is not None:
+            work.cancel()
+            await asyncio.wait({work})
+        self._states.pop(task_id, None)
+
+    async def _run(self, task: Task, name: str) -> None:
+        try:
+            try:
+                length = await self._fetch(task, name)
+                log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
+            except AriaClusterError as error:
+                log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
+                length = None
+                await self._delete_partial(task.id)
+            self._states[task.id] = Transfer(
+                attempt=task.attempt,
+                ended=True,
+                succeeded=length is not None,
+                total=self._whole_size(task.id, length or 0),
+                completed=length or 0,
+            )
+        except Exception as error:
+            self._states.pop(task.id, None)
+            self.on_error(task.id, error)
+        finally:
+            self._on_end()
+
+    async def _fetch(self, task: Task, name: str) -> int:
+        receive = partial(self._receive, task)
+        if task.source:
+            return await self._reuse.fetch(task, name, receive)
+        return await self._handoff.fetch(task, receive)
+
+    async def _receive(self, task: Task, source: Source, throttles: tuple[Throttle, ...] = ()) -> Listing:
+        """Copy the files of `source` into the task's staging folder, and return their list."""
+        incoming = await self._storage.begin_receiving(task.id)
+        running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)
+        try:
+            with self._bandwidth.used_by(running):
+                return await running.run()
+        finally:
+            self._running.pop(task.id, None)
+
+    async def _delete_partial(self, task_id: str) -> None:
+        """Delete an incomplete transfer, which aria2 can't use. Repeat until that succeeds."""
+        while True:
+            try:
+                await self._storage.open(task_id, discard_existing=True)
+            except AriaClusterError as error:
+                log.warning("partial transfer not removed", task=task_id, reason=error.detail)
+                await asyncio.sleep(DELETE_RETRY_S)
+            else:
+                return
