@@ -82,6 +82,7 @@ from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.scheduler.attention import setting_problems
 from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.sources.interface import Lister
 from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -91,6 +92,7 @@ from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.attached_networks import AttachedNetwork
+from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.tasks.actions import TaskActions
@@ -244,6 +246,8 @@ class Wiring:
         local_servers, now = self.localhost_links.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
         space = DownloadSpace(replica, adapters.stored_files)
+        errors = TaskErrors(replica, fails=replica.is_assigned_here)
+        wake = WakeEvent()
         context = WorkerContext(
             replica=replica,
             downloader=self.group_downloads,
@@ -260,12 +264,23 @@ class Wiring:
             space=space,
             staging=StagingIndex(storage, now),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
-            checks=BackgroundChecks(origin_probe, storage, local_servers),
-            transfers=IncomingTransfers(replica, storage, adapters.peer_client, self.bandwidth),
-            errors=TaskErrors(replica, fails=replica.is_assigned_here),
+            checks=BackgroundChecks(origin_probe, storage, local_servers, on_answer=wake),
+            transfers=IncomingTransfers(replica, storage, adapters.peer_client, self.bandwidth, errors, on_end=wake),
+            errors=errors,
+            wake=wake,
             on_staging_deleted=self.copy_keeper.on_staging_deleted,
         )
-        return Worker(context, ActionRunner(context, Completion(context)), self.credentials, self.usage, self.me)
+        return Worker(
+            context,
+            ActionRunner(context, Completion(context)),
+            self.credentials,
+            self.usage,
+            self.me,
+            speed_shares=self.speed_shares,
+            upload_shares=self.upload_shares,
+            # The reporter reads from the worker, so it doesn't exist yet and is looked up at the time of the call.
+            on_completed=lambda: self.status_reporter.on_task_completed(),
+        )
 
     def _create_cluster_services(self, membership: Membership | None) -> None:
         """Create the services that find, join and lead a cluster."""
@@ -373,8 +388,10 @@ class Wiring:
         self.group_downloads = GroupDownloads(
             adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
         )
+        self.speed_shares = SpeedShares(replica, self.node_status, clock)
+        self.upload_shares = UploadShares(replica, self.node_status, clock)
         self.worker = self.create_worker()
-        self.status_reporter = StatusReporter(
+        self.status_reporter: StatusReporter = StatusReporter(
             replica,
             self.node_status,
             self.local_node,
@@ -389,6 +406,8 @@ class Wiring:
             self.usage,
             self.reserve,
             lambda: self.cache_keeper.problem,
+            self.speed_shares,
+            self.upload_shares,
         )
 
     def _create_api_services(self) -> None:
@@ -398,7 +417,6 @@ class Wiring:
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
         localhost_links = None if self.settings.allow_local else self.localhost_links
-        self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, localhost_links)
         self.attention = attention = AttentionIndex(replica, node_status, clock)
         self.cluster_status = ClusterStatus(
             replica,
@@ -424,6 +442,9 @@ class Wiring:
             adapters.stored_files,
             self.copy_keeper,
             peer_client,
+        )
+        self.submissions = Submissions(
+            replica, local_node, clock, self.credentials, self.documents, self.task_files.refresh, localhost_links
         )
         self.task_actions = task_actions = TaskActions(
             replica,
@@ -501,7 +522,6 @@ class Wiring:
         self.share_links = ShareLinks(
             replica, clock, lambda: authenticator.lock.signing_key if authenticator.lock else adapters.cluster_key()
         )
-        self.submissions.check_copies = self.task_files.refresh
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
         sources = {
             **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.copy_keeper.source),

@@ -105,17 +105,21 @@ class Submissions:
         clock: Clock,
         credentials: CredentialStore,
         documents: Documents,
+        check_copies: Callable[[Task], Awaitable[None]],
         localhost_links: LocalhostLinks | None = None,
     ) -> None:
-        """`localhost_links`: None if links to this machine need no permission."""
+        """Create the service.
+
+        `check_copies` makes the nodes verify that they still have a task's files (`TaskFiles.refresh`). `localhost_links` is
+        None if links to this machine need no permission.
+        """
         self._localhost_links = localhost_links
         self._replica = replica
         self._local_node = local_node
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
-        self.check_copies: Callable[[Task], Awaitable[None]] | None = None
-        """Has the copies of a task checked, see `TaskFiles.refresh`."""
+        self._check_copies = check_copies
 
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
@@ -207,7 +211,7 @@ class Submissions:
         tasks = (
             task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.listing)
         )
-        if self.check_copies and (checks := list(map(self.check_copies, islice(tasks, MAX_REFRESHED)))):
+        if checks := list(map(self._check_copies, islice(tasks, MAX_REFRESHED))):
             await asyncio.gather(*checks)
 
     async def _refresh_duplicates(self, submits: Iterable[Submit]) -> None:

@@ -68,20 +68,22 @@ class BackgroundChecks:
         origin_probe: OriginProbe,
         storage: DownloadStorage,
         local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
+        on_answer: Callable[[], None] = lambda: None,
     ) -> None:
+        """`local_servers` is `LocalhostLinks.servers_of`. `on_answer` is called whenever a check ends."""
         self._local_servers = local_servers
         self._origin_probe = origin_probe
         self._storage = storage
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
-        self._on_answer: Callable[[], None] = lambda: None
+        self._on_answer = on_answer
 
-    def attach(self, group: asyncio.TaskGroup, on_answer: Callable[[], None]) -> None:
-        """Drop all checks and run new ones in `group`. `on_answer` is called when a check ends."""
+    def attach(self, group: asyncio.TaskGroup) -> None:
+        """Forget all checks, and run future ones in `group`. Each start of the worker's loop brings a new task group."""
         self._running = {}
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
-        self._group, self._on_answer = group, on_answer
+        self._group = group
 
     def result(self, kind: CheckKind, task: Task, request: PublishRequest | None = None) -> CheckResult | None:
         """Return the result once, and None until it is there. The first call starts the check. Raises the check's

@@ -7,6 +7,7 @@ from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks
 from ariacluster_node.worker.download_space import DownloadSpace
@@ -27,4 +28,6 @@ class WorkerContext:
     checks: BackgroundChecks
     transfers: IncomingTransfers
     errors: TaskErrors
+    wake: WakeEvent
+    """Calling this event makes the worker start its next round at once."""
     on_staging_deleted: Callable[[list[str]], None] = lambda _task_ids: None

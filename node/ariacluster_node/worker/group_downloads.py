@@ -12,7 +12,7 @@ from ariacluster_node.files.group_transfer import TransferContext
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, GroupOrigin, OriginContext
+from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, OriginContext
 from ariacluster_node.worker.group_run import GroupRun
 
 
@@ -70,8 +70,7 @@ class GroupDownloads:
         await self._stop([job.gid for job in jobs])
         for job in jobs:
             if job.group:
-                origin = GroupOrigin(self._origins, job)
-                self._runs[job.gid] = GroupRun(self._transfers, self._listings, origin, job.group)
+                self._runs[job.gid] = GroupRun(self._transfers, self._listings, self._origins, job)
                 self._notify()
         others = [job for job in jobs if not job.group]
         errors = iter(await self._aria2.add_all(others) if others else [])

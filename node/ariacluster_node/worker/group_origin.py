@@ -121,7 +121,8 @@ class _LargeFile:
 class GroupOrigin:
     """Downloads for one attempt, which `job` describes."""
 
-    def __init__(self, context: OriginContext, job: Job) -> None:
+    def __init__(self, context: OriginContext, job: Job, reserve: Callable[[int, int, bool], Awaitable[None]]) -> None:
+        """`reserve` claims disk space for a large file. It gets the file's number, then the arguments of `Job.reserve`."""
         assert job.group is not None
         self.large_files: dict[str, _LargeFile] = {}
         """By their GID in aria2."""
@@ -133,13 +134,12 @@ class GroupOrigin:
         """The group's part of the node's speed limit for small files, in bytes/s; 0 for none."""
         self.requests = 0
         """Requests for small files that are under way."""
-        self.reserve: Callable[[int, int, bool], Awaitable[None]] | None = None
-        """Like `Job.reserve`, but gets the number of the large file first."""
         self.options: Mapping[str, str] = live_options(job.group.spec.options)
         self.received = SpeedMeter()
         """Measures small files."""
         self._context = context
         self._job = job
+        self._reserve = reserve
         self._group = job.group
         self._throttle = Throttle(lambda: min(filter(None, (self.node_limit, self._limit_for_each())), default=0))
         self.is_mirrored = job.group.is_mirrored
@@ -358,9 +358,7 @@ class GroupOrigin:
             starts_over = last is not None and retry.cause(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
             is_resumed = await in_thread("storage.cannot_prepare", lambda: any(folder.iterdir()))
-            job = replace(
-                self._job_for(task, folder, scopes.server), reserve=self.reserve and partial(self.reserve, number)
-            )
+            job = replace(self._job_for(task, folder, scopes.server), reserve=partial(self._reserve, number))
             download = await self._run_job(job, _LargeFile(number, entry, is_resumed))
         if download.status != "complete":
             failure = download_failed(task, download)

@@ -15,9 +15,9 @@ from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import AriaClusterError, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.name_conflicts import TAKEN_AWAY
-from ariacluster.domain.task import FailureKind, Result, Task
+from ariacluster.domain.task import FailureKind, Result
 from ariacluster.messages import message
-from ariacluster_node.aria2.interface import Download
+from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.files.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
@@ -28,7 +28,7 @@ from ariacluster_node.storage.group_parts import as_removed, with_error
 from ariacluster_node.storage.interface import ManifestFile, NewFile
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held
+from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held, OriginContext
 from ariacluster_node.worker.group_peers import NO_FILE, GroupPeers, row_for
 
 log = structlog.get_logger()
@@ -78,9 +78,11 @@ class _Share:
 class GroupRun:
     """The attempt of `group`, whose secrets are decrypted. `origin` fetches files from their servers."""
 
-    def __init__(self, context: TransferContext, listings: Listings, origin: GroupOrigin, group: Task) -> None:
+    def __init__(self, context: TransferContext, listings: Listings, origins: OriginContext, job: Job) -> None:
+        group = job.group
+        assert group is not None
         assert group.listing is not None
-        self.origin = origin
+        self.origin = GroupOrigin(origins, job, self._reserve_file)
         self._group = group
         self._listing = group.listing
         self._replica = context.replica
@@ -92,7 +94,6 @@ class GroupRun:
         self._space = self._transfer.space
         self._shares: dict[int, _Share] = {}
         self._refusal: NoRoom | None = None
-        origin.reserve = self._reserve_file
         self._present = _Totals()
         """The files that the first pass has found in place."""
         self._published = _Totals()

@@ -16,11 +16,12 @@ from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.files.fetch_and_verify import MAX_TRANSFERS
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import DownloadStorage, Listing, Source
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.handoff import HandoffTarget
-from ariacluster_node.worker.reconcile import Transfer
+from ariacluster_node.worker.reconcile import StartTransfer, Transfer
 from ariacluster_node.worker.reuse import FileReuse
 
 log = structlog.get_logger()
@@ -32,7 +33,16 @@ DELETE_RETRY_S = 0.5
 class IncomingTransfers:
     """Runs the transfers into staging folders, in the task group given to `attach`. `states` returns their progress."""
 
-    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient, bandwidth: Bandwidth) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        storage: DownloadStorage,
+        peers: PeerClient,
+        bandwidth: Bandwidth,
+        errors: TaskErrors,
+        on_end: Callable[[], None],
+    ) -> None:
+        """`on_end` is called whenever a transfer ends, successfully or not."""
         self._replica = replica
         self._storage = storage
         self._handoff = HandoffTarget(replica, storage, peers)
@@ -43,15 +53,14 @@ class IncomingTransfers:
         self._work: dict[str, asyncio.Task[None]] = {}
         self._running: dict[str, transfer.Transfer] = {}
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self._on_end: Callable[[], None] = lambda: None
-        self.on_error: Callable[[str, Exception], None] = lambda _task_id, _error: None
-        """Called with the task's id after an unexpected error. The transfer is forgotten."""
+        self._errors = errors
+        self._on_end = on_end
 
-    def attach(self, group: asyncio.TaskGroup, on_end: Callable[[], None]) -> None:
-        """Drop all transfers and run new ones in `group`. `on_end` is called when a transfer ends."""
+    def attach(self, group: asyncio.TaskGroup) -> None:
+        """Forget all transfers, and run future ones in `group`. Each start of the worker's loop brings a new task group."""
         self._states, self._work, self._running = {}, {}, {}
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
-        self._group, self._on_end = group, on_end
+        self._group = group
 
     def states(self) -> dict[str, Transfer]:
         """Return the state of each transfer by task id, including ended ones until they are dropped."""
@@ -101,7 +110,7 @@ class IncomingTransfers:
             )
         except Exception as error:
             self._states.pop(task.id, None)
-            self.on_error(task.id, error)
+            self._errors.record(task.id, StartTransfer.__name__, error)
         finally:
             self._on_end()
 

@@ -74,11 +74,9 @@ class ActionRunner:
         self._resumed: set[str] = set()
         self._suspects: dict[str, float] = {}
         """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
-        self._transfers.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
         self._completion = completion
         self._on_deleted = context.on_staging_deleted
-        self.on_progress: Callable[[], None] = lambda: None
-        """Called when the next round has work that no event announces."""
+        self._wake_worker = context.wake
         self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
             AddDownload: self._add_downloads,
             RemoveDownload: self._remove_downloads,
@@ -303,7 +301,7 @@ class ActionRunner:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]
         await self._transfers.drop(task.id)
         self._staging.invalidate()  # the next round finds the complete download, and publishes it
-        self.on_progress()
+        self._wake_worker()
         return []
 
     # -- failures and clean-up ----------------------------------------------------------------------------------

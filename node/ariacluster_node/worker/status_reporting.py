@@ -177,6 +177,8 @@ class StatusReporter:
         usage: UsageMeter,
         reserve: ReserveKeeper,
         cache_problem: Callable[[], str],
+        speed_shares: SpeedShares,
+        upload_shares: UploadShares,
     ) -> None:
         self._cache_problem = cache_problem
         self._usage = usage
@@ -193,8 +195,8 @@ class StatusReporter:
         self._peers = peers
         self._clock = clock
         self._started_at = clock.monotonic()
-        self._speed_shares = SpeedShares(replica, node_status, clock)
-        self._upload_shares = UploadShares(replica, node_status, clock)
+        self._speed_shares = speed_shares
+        self._upload_shares = upload_shares
         self._peak = PeakSpeed()
         self._report: StatusReport | None = None
         self._stats: SystemStats | None = None
@@ -209,8 +211,6 @@ class StatusReporter:
         self._report_due = WakeEvent()  # send a report, or leave the stream
         self._leader_changed = WakeEvent()  # the leader may have changed
         worker.on_problem_change(self._wake)
-        worker.on_completed = self._on_completed
-        worker.speed_shares = lambda: (self._speed_shares.own_share(), self._upload_shares.own_share())
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -230,7 +230,7 @@ class StatusReporter:
         self._report_due()
         self._leader_changed()
 
-    def _on_completed(self) -> None:
+    def on_task_completed(self) -> None:
         """Report at once if tasks complete much faster than the leader knows: it assigns too few until then."""
         if self._report and self._worker.completion_rate > 1.5 * self._report.completion_rate + 1:
             self._wake()

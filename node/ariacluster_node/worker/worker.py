@@ -20,6 +20,7 @@ from ariacluster.timing import loop_time
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.peers.status_report import Progress
+from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
@@ -27,7 +28,6 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
-from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.checkpoints import Checkpoints
 from ariacluster_node.worker.collaborators import WorkerContext
@@ -63,9 +63,25 @@ class Worker:
     """Runs on every node. Status reports contain its `progress`, `problem`, `evacuate` and `completion_rate`."""
 
     def __init__(
-        self, context: WorkerContext, runner: ActionRunner, credentials: CredentialStore, usage: UsageMeter, me: Member
+        self,
+        context: WorkerContext,
+        runner: ActionRunner,
+        credentials: CredentialStore,
+        usage: UsageMeter,
+        me: Member,
+        *,
+        speed_shares: SpeedShares,
+        upload_shares: UploadShares,
+        on_completed: Callable[[], None],
     ) -> None:
-        """`me` has the tags this node was started with. The state may not have them yet."""
+        """Create a worker that does nothing until `run` is called.
+
+        Args:
+            me: This node, with the tags that it was started with. The cluster state may not have them yet.
+            speed_shares: Knows this node's share of the cluster's download limit.
+            upload_shares: Knows this node's share of the cluster's upload limit.
+            on_completed: Called each time the cluster has accepted that this node completed a task.
+        """
         self._me = me
         self._replica = context.replica
         self._aria2 = context.aria2
@@ -87,21 +103,20 @@ class Worker:
         self._completion_rate = CompletionRate()
         self._checkpoints = Checkpoints(context.replica)
         self._stalls = StallTracker()
-        self._wake = WakeEvent()
+        self._wake = context.wake
         self.problem = STARTING
-        self.speed_shares: Callable[[], tuple[int, int]] = lambda: (0, 0)
-        """Returns this node's shares of the cluster's download and upload limits in bytes/s; 0: no limit."""
+        self._speed_shares = speed_shares
+        self._upload_shares = upload_shares
         self._on_problem_change: list[Callable[[], None]] = []
-        self.on_completed: Callable[[], None] = lambda: None
+        self._on_completed = on_completed
         self._wake()
         context.replica.watch(self._on_applied)
         context.downloader.on_change(self._wake)
-        runner.on_progress = self._wake
 
     # -- public --------------------------------------------------------------------------------------------------
 
     def on_problem_change(self, callback: Callable[[], None]) -> None:
-        """Call `callback` whenever `problem` changes."""
+        """Call `callback` whenever `problem` changes. The listeners read from the worker, so they are created after it."""
         self._on_problem_change.append(callback)
 
     def progress(self) -> dict[str, Progress]:
@@ -161,8 +176,8 @@ class Worker:
         self._staging.forget()  # an earlier run may have been cancelled half-way
         self._space.close()
         async with asyncio.TaskGroup() as group:
-            self._transfers.attach(group, self._wake)
-            self._checks.attach(group, self._wake)
+            self._transfers.attach(group)
+            self._checks.attach(group)
             last_error, pause = "", 0.0
             while True:
                 await self._wake.wait(POLL_INTERVAL_S * (IDLE_SLOWDOWN if self._is_idle else 1), at_least=pause)
@@ -275,7 +290,8 @@ class Worker:
     async def _adjust_aria2(self, state: ClusterState) -> None:
         """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
         me = self._replica.node_id
-        await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, *self.speed_shares())
+        speed_share, upload_share = self._speed_shares.own_share(), self._upload_shares.own_share()
+        await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, speed_share, upload_share)
         await self._aria2.change_options(state.tasks)
         await self._aria2.reorder(state.tasks)
         for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):
@@ -411,7 +427,7 @@ class Worker:
                     self._staging.mark_rejected(command.task)
             elif isinstance(command, Complete):
                 self._completion_rate = self._completion_rate.updated(1, loop_time())
-                self.on_completed()
+                self._on_completed()
         return bool(outcomes)
 
     async def _measure_spares(self, state: ClusterState) -> None:

@@ -24,7 +24,7 @@ async def test_cancelled_request_lasts_until_its_input_is_parsed(kind: str, monk
     monkeypatch.setattr(input_file, "read", parse)
     monkeypatch.setattr(document_replication, "_read", parse)
     documents = document_replication.Documents(Mock(), Mock(), Mock(), Mock())
-    submissions = Submissions(Mock(), Mock(), Mock(), Mock(), documents)
+    submissions = Submissions(Mock(), Mock(), Mock(), Mock(), documents, Mock())
     request = asyncio.create_task(
         submissions.import_list(ImportRequest(text="a"), None) if kind == "list" else documents.add(kind, "ZGU=", {})
     )

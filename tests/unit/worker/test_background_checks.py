@@ -31,9 +31,10 @@ def row(number: int = 1, *urls: str, attempt: int = 1, size: int = 0, validator:
 
 
 async def test_result_is_kept_until_taken() -> None:
-    asking, known = BackgroundChecks(FakeOriginProbe({URL: PROBE}), FakeDownloadStorage()), asyncio.Event()
+    known = asyncio.Event()
+    asking = BackgroundChecks(FakeOriginProbe({URL: PROBE}), FakeDownloadStorage(), on_answer=known.set)
     async with asyncio.TaskGroup() as group:
-        asking.attach(group, known.set)
+        asking.attach(group)
         assert asking.result(CheckKind.SOURCE, row()) is None
         await known.wait()
         assert asking.result(CheckKind.SOURCE, row()) == CheckResult(PROBE)
@@ -43,7 +44,7 @@ async def test_unwanted_checks_are_cancelled() -> None:
     origins = FakeOriginProbe({URL: PROBE})
     asking = BackgroundChecks(origins, FakeDownloadStorage())
     async with asyncio.TaskGroup() as group:
-        asking.attach(group, lambda: None)
+        asking.attach(group)
         origins.hold()
         for task in (row(1), row(2), row(2, attempt=2)):
             asking.result(CheckKind.SOURCE, task)
@@ -59,7 +60,7 @@ async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.Monkey
     origins = FakeOriginProbe({URL: PROBE})
     asking = BackgroundChecks(origins, FakeDownloadStorage())
     async with asyncio.TaskGroup() as group:
-        asking.attach(group, lambda: None)
+        asking.attach(group)
         tasks = [row(number) for number in range(10)]
         for task in tasks:
             asking.result(CheckKind.SOURCE, task)
