@@ -32,7 +32,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
@@ -195,7 +195,7 @@ class Node:
 
     async def _start_downloader(self) -> None:
         settings = self._settings
-        self._network = Network(
+        self._network = OriginNetwork(
             Resolver().addresses,
             allow_local=settings.allow_local,
             proxies=ProxySettings(settings.proxy, os.environ),

@@ -58,7 +58,7 @@ from ariacluster_node.files.leader_loop import CopyScheduler
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.interface import SmallFileClients
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.gateway.resolver import Resolver
@@ -157,7 +157,7 @@ class Adapters:
     """See `HomeNetworks`."""
     is_temporary: bool = False
     """See `NodeInfo.temporary`."""
-    network: Network = field(default_factory=lambda: Network(Resolver().addresses))
+    network: OriginNetwork = field(default_factory=lambda: OriginNetwork(Resolver().addresses))
     balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
     """The downloader must use the same `network` and `balancer`."""
 

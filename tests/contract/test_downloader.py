@@ -20,7 +20,7 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.aria2.process import SupervisorTimings
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.transfer import Transfer
@@ -135,7 +135,7 @@ async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
     data, staging = tmp_path / "data", tmp_path / "staging"
     data.mkdir()
     staging.mkdir()
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     downloader = Aria2Downloader(
         data,
         network,

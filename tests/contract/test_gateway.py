@@ -23,7 +23,7 @@ from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.gateway import connections as network_module
 from ariacluster_node.gateway import server as server_module
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ports
 from tests.support.processes import until
@@ -100,7 +100,7 @@ async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     private.router.add_route("*", "/{path:.*}", reveal)
     for name in ("data", "files"):
         (tmp_path / name).mkdir()
-    network = Network(look_up)
+    network = OriginNetwork(look_up)
     downloader = Aria2Downloader(tmp_path / "data", network, flags=Aria2Flags(dht=False, lpd=False))
     async with serving.served(private, LOCAL) as runner, serving_origin() as origin:
         bench = Bench(downloader, origin, tmp_path / "files", serving.port_of(runner), requests)

@@ -9,7 +9,7 @@ import pytest
 
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import origin_probe
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, OriginProbe, Probe
 from ariacluster_node.gateway.resolver import Resolver
 from tests.support import ports
@@ -64,7 +64,7 @@ async def fake(_: Path) -> AsyncIterator[Bench]:
 @asynccontextmanager
 async def own(_: Path) -> AsyncIterator[Bench]:
     """The real probe against the test server."""
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     origins = HttpOriginProbe(network, FakeClock())
     try:
         async with serving() as origin:
@@ -84,7 +84,7 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
     """The real probe against nginx."""
     (served := folder / "served").mkdir()
     (served / "x").write_bytes(b"\0" * SIZE)
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     origins = HttpOriginProbe(network, FakeClock())
     try:
         async with nginx.origin(served, folder / "nginx") as server, serving() as other:

@@ -13,7 +13,7 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Detail, Download, Job
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage import partial_downloads
 from tests.support.processes import until
@@ -88,7 +88,7 @@ class Bench:
 async def bench(tmp_path: Path) -> AsyncIterator[Bench]:
     for name in ("data", "files"):
         (tmp_path / name).mkdir()
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     downloader = Aria2Downloader(tmp_path / "data", network, flags=Aria2Flags(dht=False, lpd=False))
     async with serving() as origin:
         await downloader.start()

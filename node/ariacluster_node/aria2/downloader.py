@@ -34,10 +34,10 @@ from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import Obstacle, find_obstacle
 from ariacluster_node.gateway.errors import GatewayError, Redirected
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import RemoteFile
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
@@ -119,7 +119,7 @@ class Aria2Downloader:
     def __init__(
         self,
         data: Path,
-        network: Network,
+        network: OriginNetwork,
         *,
         flags: Aria2Flags | None = None,
         aria2c: Path | None = None,
@@ -199,9 +199,11 @@ class Aria2Downloader:
                     )
         return [errors[job.gid] for job in jobs]
 
-    def _register(self, job: Aria2Job, session: Session | None) -> _Running:
+    def _register(self, job: Aria2Job, session: OriginSession | None) -> _Running:
         """Note a job before aria2 gets it: the download may finish before the response arrives."""
-        session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
+        session = session or OriginSession(
+            self._network, self._clock, job.links, job.headers, job.options, job.local_servers
+        )
         if job.folder_spec:
             session.cookies = self._network.group_cookies.of(job.folder_spec)
         self._known_gids.add(job.gid)
@@ -456,14 +458,14 @@ class Aria2Downloader:
             return Download(gid=gid, status="complete", total=download.total, is_dry=True)
         if running.job.is_magnet or running.job.is_set("dry-run"):  # no content is on its way
             download = replace(download, total=0, completed=0, seeding=False)
-        job, gateway, steering = running.job, running.gateway, running.gateway.steering
+        job, gateway, priority = running.job, running.gateway, running.gateway.reader_priority
         # With this option, aria2 would give up a connection that waits for a reader's.
-        steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
-        steering.size = download.total
+        priority.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
+        priority.size = download.total
         document = job.document if job.depth and job.is_metalink else None
         download = replace(
             download,
-            extra_bytes=steering.extra_bytes,
+            extra_bytes=priority.extra_bytes,
             relayed_bytes=gateway.uplinks.relayed_bytes,
             document=document,
             files=running.files,

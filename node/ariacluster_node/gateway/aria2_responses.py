@@ -18,8 +18,8 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.origin_session import Response, Session, name_of_server
-from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, Steering
+from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
+from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, ReaderPriority
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
@@ -79,7 +79,7 @@ class GatewayDownload:
 
     def __init__(
         self,
-        session: Session,
+        session: OriginSession,
         folder: Path,
         on_change: Callable[[], None],
         throttles: Sequence[Throttle] = (),
@@ -91,7 +91,7 @@ class GatewayDownload:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
-        self.steering = Steering(throttles)
+        self.reader_priority = ReaderPriority(throttles)
         self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
@@ -195,7 +195,7 @@ class GatewayDownload:
         async def blocks() -> AsyncIterator[bytes]:
             end = extent.start
             try:
-                with self.steering.stream(file.name, wanted.start) as stream:
+                with self.reader_priority.stream(file.name, wanted.start) as stream:
                     async for block in self._within_limits(body):
                         self._allows_retries = True
                         end += len(block)
@@ -203,7 +203,7 @@ class GatewayDownload:
                             step = min(max(MIN_RESERVED_STEP, end // 16), MAX_RESERVED_STEP)
                             await self._make_room(file, end + step, is_announced=False)
                         yield block
-                        await self.steering.pace(stream, len(block))
+                        await self.reader_priority.pace(stream, len(block))
             except GatewayError as error:
                 mirror.error = error
                 raise
@@ -241,7 +241,9 @@ class GatewayDownload:
                 part = Part(self.uplinks, file, mirror, wanted.start, stop, None)
                 return part, Extent(wanted.start, stop - wanted.start, size), {}
         body: Body
-        body = response = response or await file.open(mirror, wanted, may_read_ahead=not self.steering.has_speed_limit)
+        body = response = response or await file.open(
+            mirror, wanted, may_read_ahead=not self.reader_priority.has_speed_limit
+        )
         start, length, whole = response.extent
         if length and (whole or 0) > PIECE_BYTES:
             body = Part(self.uplinks, file, mirror, start, start + length, response)
@@ -255,7 +257,7 @@ class GatewayDownload:
     async def _within_limits(self, body: Body) -> AsyncIterator[bytes]:
         async for block in body.blocks():
             while block:
-                length = await self.steering.admit(len(block))
+                length = await self.reader_priority.admit(len(block))
                 yield block[:length]
                 block = block[length:]
 
@@ -278,20 +280,20 @@ class GatewayDownload:
     async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Implement `Downloader.read`. Raises `GatewayError`."""
         files = [file for file in self.files if file.name == name]
-        if len(files) != 1 or self.steering.prefer(name, start):
+        if len(files) != 1 or self.reader_priority.prefer(name, start):
             return
-        if self.uplinks.has_connection_limit or not self.steering.allows_extra_connection:
+        if self.uplinks.has_connection_limit or not self.reader_priority.allows_extra_connection:
             return
         if (mirror := files[0].mirror_for_readers) is None:
             return
         stop, waited, since = min(stop, start + STEP_BYTES), 0.0, time.monotonic()
         with ExitStack() as connection:
-            connection.enter_context(self.steering.extra_connection())
+            connection.enter_context(self.reader_priority.extra_connection())
             response = await files[0].open(mirror, ByteRange(start, stop), for_reader=True)
             connection.callback(response.close)
             async for block in self._within_limits(response):
                 waited += time.monotonic() - since
-                self.steering.count_extra(len(block), waited)
+                self.reader_priority.count_extra(len(block), waited)
                 stall = asyncio.get_running_loop().call_later(STALL_S, connection.close)
                 yield block[: stop - start]
                 stall.cancel()

@@ -115,7 +115,7 @@ class Route(NamedTuple):
         return self._replace(addresses=[peer]) if peer in self.addresses else self
 
 
-class Network:
+class OriginNetwork:
     """Name lookups, certificates and connection pools, shared by all downloads.
 
     `allow_local`: downloads may use servers on this machine. `ca_file`: certificates to trust besides those of the system;
@@ -363,7 +363,7 @@ def _can_bind(address: tuple[Any, ...], _second: int) -> bool:
 class _Connector(aiohttp.TCPConnector):
     allowed_protocol_schema_set = frozenset({"http", "https", "ftp"})  # an HTTP proxy can fetch FTP links
 
-    def __init__(self, network: Network, proxy: Proxy | None, reach: Reach) -> None:
+    def __init__(self, network: OriginNetwork, proxy: Proxy | None, reach: Reach) -> None:
         super().__init__(limit=0)
         self._network, self._proxy, self._reach = network, proxy, reach
 

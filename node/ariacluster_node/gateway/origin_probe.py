@@ -11,9 +11,9 @@ from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, nam
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Response, Session, name_of_server
+from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
@@ -54,7 +54,7 @@ class OriginProbe(Protocol):
 class HttpOriginProbe:
     """Implement `OriginProbe`, with the same requests and routes as a download."""
 
-    def __init__(self, network: Network, clock: Clock) -> None:
+    def __init__(self, network: OriginNetwork, clock: Clock) -> None:
         self._network = network
         self._clock = clock
         self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
@@ -63,7 +63,7 @@ class HttpOriginProbe:
         link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
         if link is None or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
-        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
@@ -100,7 +100,7 @@ def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:
     return not spec.listed and (media_type in DOCUMENT_TYPES or name.lower().endswith(DOCUMENTS))
 
 
-async def _ask(session: Session, link: str) -> Response:
+async def _ask(session: OriginSession, link: str) -> Response:
     try:
         return await session.get(link, {}, method="HEAD")
     except GatewayError as error:

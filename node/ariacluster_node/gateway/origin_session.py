@@ -23,7 +23,7 @@ from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
-from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, Network
+from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, Egress, OriginNetwork
 from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
@@ -259,12 +259,12 @@ class _Server(NamedTuple):
     """Without the login and the received cookies."""
 
 
-class Session:
+class OriginSession:
     """The requests of one download. `links`: its secrets go only to their servers. The rest: see `Job`."""
 
     def __init__(
         self,
-        network: Network,
+        network: OriginNetwork,
         clock: Clock,
         links: Sequence[str],
         headers: Sequence[str],

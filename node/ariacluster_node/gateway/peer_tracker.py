@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.allowed_networks import ip_of
 from ariacluster_node.gateway.aria2_responses import Reply, reply_with
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.remote_file import ByteRange
 
@@ -23,7 +23,7 @@ class PeerTracker:
     aria2 asks no further tracker once one has answered. So every second announce fails, and aria2 goes on to the others.
     """
 
-    def __init__(self, network: Network, peers: Sequence[str]) -> None:
+    def __init__(self, network: OriginNetwork, peers: Sequence[str]) -> None:
         self._network = network
         self._peers = peers[:MAX_PEERS]
         self._announces = 0

@@ -61,7 +61,7 @@ class Stream:
     free_until: float
 
 
-class Steering:
+class ReaderPriority:
     """The connections of one download. Its owner keeps `speed` (bytes/s) and `size` (bytes) up to date. Without a speed,
     no connection is delayed. `extra_bytes`: received over the connections of readers.
     `throttles`: the speed limits of the download and of the node."""

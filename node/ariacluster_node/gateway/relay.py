@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import HEAD_BYTES, Response, Session
+from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response
 from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
 from ariacluster_node.state import retry
@@ -35,7 +35,7 @@ class RelayRequest(msgspec.Struct, frozen=True, tag="range"):
     """See `Mirror`. The relay must not use them: a short link leads every client to the same personal one."""
 
 
-async def open_range(session: Session, request: RelayRequest) -> Response:
+async def open_range(session: OriginSession, request: RelayRequest) -> Response:
     """Return a response with a known length that begins at the wanted byte and has the version. Raises `GatewayError`."""
 
     def check_redirect(target: str) -> None:
@@ -51,7 +51,7 @@ async def open_range(session: Session, request: RelayRequest) -> Response:
     return await _open(session, request, ByteRange(request.start, request.stop))
 
 
-async def _open(session: Session, request: RelayRequest, wanted: ByteRange) -> Response:
+async def _open(session: OriginSession, request: RelayRequest, wanted: ByteRange) -> Response:
     """Unlike `RemoteFile`, reject any doubtful response: the download can do without a relay.
 
     The request has no If-Range, because a server may then leave out the validators.

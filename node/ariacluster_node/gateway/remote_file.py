@@ -27,7 +27,7 @@ from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
-from ariacluster_node.gateway.origin_session import HEAD_BYTES, Response, Session, name_of_server
+from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response, name_of_server
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
 from ariacluster_node.gateway.version_record import VersionRecord, Versions, key_of
 from ariacluster_node.gateway.versions import (
@@ -165,7 +165,7 @@ class RemoteFile:
 
     def __init__(
         self,
-        session: Session,
+        session: OriginSession,
         record: VersionRecord,
         links: Sequence[str],
         spec: FileSpec,

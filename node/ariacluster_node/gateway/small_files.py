@@ -25,10 +25,10 @@ from ariacluster.domain.task_spec import Listed
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster.timing import Backoff, loop_time
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest
 from ariacluster_node.gateway.remote_file import FileSpec, RemoteFile
 from ariacluster_node.gateway.response_headers import parse_date
@@ -95,7 +95,7 @@ Admit = Callable[[int], Awaitable[None]]
 # -- one file --------------------------------------------------------------------------------------------------------
 
 
-async def fetch_file(session: Session, entry: Entry, admit: Admit) -> SmallFile | None:
+async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> SmallFile | None:
     """Implement `Connection.fetch` on this node's own uplink, for an entry that `may_be_small`."""
     name = entry.path.rpartition("/")[2]
     spec = FileSpec(name, has_checksum=entry.checksum is not None, listed=Listed(size=entry.size))
@@ -132,7 +132,7 @@ def may_be_small(entry: Entry, options: Mapping[str, str]) -> bool:
     return (entry.size or 0) <= MAX_SMALL_BYTES and split(entry.url).scheme in ("http", "https")
 
 
-def _link_of(entry: Entry, session: Session) -> str:
+def _link_of(entry: Entry, session: OriginSession) -> str:
     """Return the entry's link with the login of its group."""
     login = split(session.links[0]).login
     if login and split(entry.url).login is None and is_trusted(entry.url, session.links):
@@ -254,7 +254,7 @@ class _Uplink:
 class _Client:
     """Implement `SmallFileClient`."""
 
-    def __init__(self, session: Session, balancer: UplinkBalancer, request: ClientRequest) -> None:
+    def __init__(self, session: OriginSession, balancer: UplinkBalancer, request: ClientRequest) -> None:
         self._session, self._balancer, self._request = session, balancer, request
         given = (session.options.get(name) for name in ("split", "max-connection-per-server"))
         self._max_total = min((int(value) for value in given if value), default=math.inf)
@@ -424,13 +424,15 @@ class _Connection:
 class HttpSmallFiles:
     """Opens the clients for small files."""
 
-    def __init__(self, network: Network, clock: Clock, balancer: UplinkBalancer) -> None:
+    def __init__(self, network: OriginNetwork, clock: Clock, balancer: UplinkBalancer) -> None:
         self._network, self._clock, self._balancer = network, clock, balancer
 
     def open(self, request: ClientRequest) -> SmallFileClient:
         """Implement `SmallFileClients`."""
         spec = request.spec
-        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers)
+        session = OriginSession(
+            self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers
+        )
         if spec.group and spec.urls:
             session.cookies = self._network.group_cookies.of(spec)
         return _Client(session, self._balancer, request)

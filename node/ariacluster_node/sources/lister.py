@@ -11,10 +11,10 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import HTML
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.sources.ftp import list_ftp
 from ariacluster_node.sources.hugging_face import list_hugging_face
@@ -55,13 +55,13 @@ _FOLDER_TYPES = HTML | {"application/json", "application/xml", "text/xml", "http
 class SourceLister:
     """Implement `Lister`."""
 
-    def __init__(self, network: Network, clock: Clock) -> None:
+    def __init__(self, network: OriginNetwork, clock: Clock) -> None:
         self._network = network
         self._clock = clock
         self._budget = PageBudget()
 
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
-        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         session.cookies = self._network.group_cookies.renew(spec)
         walk = Walk(spec, session, Pages(session, self._budget))
         scheme = split(walk.link).scheme
@@ -82,7 +82,7 @@ class SourceLister:
             raise ListingFailed("listing.slow", minutes=round(LISTING_TIMEOUT_S / 60)) from None
 
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
-        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         try:
             with closing(Pages(session, self._budget)) as pages, await pages.fetch(spec.urls[0], method=method) as page:
                 return page.body

@@ -14,7 +14,7 @@ from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.task import FailureKind
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
-from ariacluster_node.gateway.origin_session import Response, Session
+from ariacluster_node.gateway.origin_session import OriginSession, Response
 from ariacluster_node.gateway.response_headers import encoding_of
 from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
 from ariacluster_node.state.retry import TIMEOUT
@@ -119,7 +119,7 @@ class _Pace:
 class Pages:
     """The HTTP requests of one listing."""
 
-    def __init__(self, session: Session, budget: PageBudget) -> None:
+    def __init__(self, session: OriginSession, budget: PageBudget) -> None:
         self._session = session
         self._budget = budget
         self._shares: set[Share] = set()

@@ -11,7 +11,7 @@ from ariacluster.domain.listing import MAX_ENTRIES, Entry, SkippedEntry
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, shorten
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.gguf import tags_of
 from ariacluster_node.sources.interface import Listing
@@ -39,7 +39,7 @@ MAX_FILE_BYTES = 2**45
 class Walk:
     """The listing of a group's folder. Its methods raise `LimitReached`."""
 
-    def __init__(self, spec: TaskSpec, session: Session, pages: Pages) -> None:
+    def __init__(self, spec: TaskSpec, session: OriginSession, pages: Pages) -> None:
         self.spec, self.link, self.session = spec, spec.urls[0], session
         self.pages = pages
         group = spec.group or GroupSpec()

@@ -17,9 +17,9 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.small_files import fetch_file, may_be_small
 from ariacluster_node.gateway.uplinks import Body
@@ -74,7 +74,7 @@ class RelayServer:
         self,
         replica: Replica,
         node_status: NodeStatuses,
-        network: Network,
+        network: OriginNetwork,
         credentials: CredentialStore,
         usage: UsageMeter,
         clock: Clock,
@@ -123,7 +123,7 @@ class RelayServer:
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)
         is_on_group_server = task.listing is not None and is_trusted(request.link, spec.urls)
-        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
+        session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, ())
         if isinstance(request, FileRequest):
             if not is_on_group_server:
                 raise InvalidInput("relay.refused")
@@ -133,7 +133,7 @@ class RelayServer:
         else:
             raise InvalidInput("relay.refused")
 
-    async def _send_file(self, task: Task, session: Session, request: FileRequest, begin: Begin) -> None:
+    async def _send_file(self, task: Task, session: OriginSession, request: FileRequest, begin: Begin) -> None:
         async def admit(length: int) -> None:
             self._usage.count(task, length)
             while length:
@@ -146,7 +146,7 @@ class RelayServer:
         await write(answer)
         self.sent.count(len(answer))
 
-    async def _send_range(self, task: Task, session: Session, request: RelayRequest, begin: Begin) -> None:
+    async def _send_range(self, task: Task, session: OriginSession, request: RelayRequest, begin: Begin) -> None:
         with closing(await open_range(session, request)) as response:
             left = min(request.stop - request.start, response.extent.length or 0)
             write = await begin(left)

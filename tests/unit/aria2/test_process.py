@@ -26,7 +26,7 @@ from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from tests.support.processes import until
 from tests.support.servers import torrent
@@ -51,7 +51,7 @@ async def running(
     data.mkdir(exist_ok=True)
     program = await locate(environ={"PATH": path})
     settings = Aria2Flags(dht=False, lpd=False, **limits)
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     downloader = Aria2Downloader(data, network, flags=settings, aria2c=program.path, timings=timings)
     await downloader.start()
     try:
@@ -218,7 +218,7 @@ async def test_start_fails_without_a_free_port(
 
 async def test_missing_data_folder(path: str, tmp_path: Path) -> None:
     program = await locate(environ={"PATH": path})
-    downloader = Aria2Downloader(tmp_path / "nothing", Network(Resolver().addresses), aria2c=program.path)
+    downloader = Aria2Downloader(tmp_path / "nothing", OriginNetwork(Resolver().addresses), aria2c=program.path)
     with pytest.raises(StartFailed, match="cannot write to its data folder"):
         await downloader.start()
     with pytest.raises(Unavailable):
@@ -230,13 +230,13 @@ OWNER = """
 import asyncio, sys
 from pathlib import Path
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.aria2.command_line import Aria2Flags
 
 async def main():
     downloader = Aria2Downloader(
-        Path(sys.argv[1]), Network(Resolver().addresses, allow_local=True),
+        Path(sys.argv[1]), OriginNetwork(Resolver().addresses, allow_local=True),
         flags=Aria2Flags(dht=False, lpd=False), aria2c=Path(sys.argv[2]),
     )
     await downloader.start()

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.reader_priority import STEERING_S, Stream
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.system.concurrency import Throttle
@@ -22,12 +22,12 @@ SIZE = 8_000_000
 
 
 @pytest.fixture
-async def download(network: Network, tmp_path: Path) -> AsyncIterator[GatewayDownload]:
+async def download(network: OriginNetwork, tmp_path: Path) -> AsyncIterator[GatewayDownload]:
     async with scripted(lambda request: file(request, bytes(SIZE))) as server:
         links = [f"{server.url}/f.bin"]
-        made = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        made = GatewayDownload(OriginSession(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
         made.add_file(links, FileSpec())
-        made.steering.speed = made.steering.size = SIZE
+        made.reader_priority.speed = made.reader_priority.size = SIZE
         with closing(await made.answer(0, "", ByteRange())):
             yield made
 
@@ -35,14 +35,14 @@ async def download(network: Network, tmp_path: Path) -> AsyncIterator[GatewayDow
 async def test_reader_that_is_served_at_once_delays_no_connection(download: GatewayDownload) -> None:
     assert [block async for block in download.read("f.bin", SIZE - 1, SIZE)] == [b"\0"]
     async with asyncio.timeout(0.8 * STEERING_S):
-        await download.steering.pace(Stream("f.bin", 0, 0, 0), 1)
+        await download.reader_priority.pace(Stream("f.bin", 0, 0, 0), 1)
 
 
 async def test_stalled_readers_lose_their_connections(download: GatewayDownload) -> None:
     async with aclosing(download.read("f.bin", 1, SIZE)) as one, aclosing(download.read("f.bin", 1, SIZE)) as other:
         assert await anext(one) and await anext(other)
-        assert not download.steering.allows_extra_connection
-        await until(lambda: download.steering.allows_extra_connection, "another reader may ask", timeout=10)
+        assert not download.reader_priority.allows_extra_connection
+        await until(lambda: download.reader_priority.allows_extra_connection, "another reader may ask", timeout=10)
 
 
 async def test_huge_file_does_not_reach_aria2(download: GatewayDownload, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,7 +54,7 @@ async def test_huge_file_does_not_reach_aria2(download: GatewayDownload, monkeyp
 @pytest.mark.parametrize(
     "reason", ["", "checksum", "mirror", "dry run", "digest", "speed limit", "partial file", "incomplete", "stalled"]
 )
-async def test_small_file_gets_a_length_only_for_a_reason(network: Network, tmp_path: Path, reason: str) -> None:
+async def test_small_file_gets_a_length_only_for_a_reason(network: OriginNetwork, tmp_path: Path, reason: str) -> None:
     size, has_replied = 6_000 if reason in ("incomplete", "stalled") else 4_000, asyncio.Event()
     download: GatewayDownload
 
@@ -71,7 +71,7 @@ async def test_small_file_gets_a_length_only_for_a_reason(network: Network, tmp_
     async with listening(serve) as address:
         links, throttle = [f"http://{address}/f.bin"], Throttle(lambda: 100_000 if reason == "speed limit" else 0)
         links += [f"http://{address}/mirror.bin"] if reason == "mirror" else []
-        session = Session(network, FakeClock(), links, (), {"dry-run": "true"} if reason == "dry run" else {}, ())
+        session = OriginSession(network, FakeClock(), links, (), {"dry-run": "true"} if reason == "dry run" else {}, ())
         download = GatewayDownload(session, tmp_path, lambda: None, [throttle])
         download.record.partial_files = {"other.bin"} if reason == "partial file" else set()
         download.add_file(links, FileSpec(has_checksum=reason == "checksum"))

@@ -10,7 +10,7 @@ import pytest
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import to_text
 from ariacluster_node.gateway import connections as network_module
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.state import retry
@@ -36,8 +36,8 @@ async def secure(tmp_path: Path) -> AsyncIterator[str]:
 
 
 @pytest.fixture
-async def trusting(secure: str, tmp_path: Path) -> AsyncIterator[Network]:
-    network = Network(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
+async def trusting(secure: str, tmp_path: Path) -> AsyncIterator[OriginNetwork]:
+    network = OriginNetwork(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
     yield network
     await network.close()
 
@@ -58,7 +58,7 @@ async def test_wildcard_covers_a_name_with_an_underscore(
         return ["127.0.0.1"]
 
     tls = own_certificate(tmp_path / "ca.pem", "*.files.test")
-    network = Network(loopback, allow_local=True, ca_file=tmp_path / "ca.pem" if is_trusted else None)
+    network = OriginNetwork(loopback, allow_local=True, ca_file=tmp_path / "ca.pem" if is_trusted else None)
     async with scripted(lambda _: Response(), tls=tls) as server:
         with nullcontext() if works else pytest.raises(GatewayError, match="certificate"):
             await fetch(network, server.url.replace("127.0.0.1", host))
@@ -78,7 +78,7 @@ async def test_body_without_a_length_needs_the_closure_alert(tmp_path: Path, has
             writer.transport.abort()
 
     tls = own_certificate(tmp_path / "ca.pem")
-    network = Network(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
+    network = OriginNetwork(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
     async with listening(serve, tls=tls) as address:
         with closing(await session(network, link := f"https://{address}/").get(link, {})) as response:
             has_head.set()
@@ -87,7 +87,7 @@ async def test_body_without_a_length_needs_the_closure_alert(tmp_path: Path, has
         await network.close()
 
 
-async def test_trusted_certificate_needs_no_root(trusting: Network, secure: str) -> None:
+async def test_trusted_certificate_needs_no_root(trusting: OriginNetwork, secure: str) -> None:
     assert await fetch(trusting, f"https://{secure}/") == b"file"
 
 
@@ -95,7 +95,9 @@ async def test_trusted_certificate_needs_no_root(trusting: Network, secure: str)
 async def test_socks_proxy_gets_a_checked_address(secure: str, tmp_path: Path, scheme: str) -> None:
     port = secure.partition(":")[2]
     async with proxying() as proxy:
-        network = Network(look_up, proxies=ProxySettings(f"{scheme}://{proxy.address}"), ca_file=tmp_path / "ca.pem")
+        network = OriginNetwork(
+            look_up, proxies=ProxySettings(f"{scheme}://{proxy.address}"), ca_file=tmp_path / "ca.pem"
+        )
         assert await fetch(network, f"https://files.test:{port}/") == b"file"
         codes = {"own": retry.LOCAL_SERVER, "unknown": retry.UNKNOWN_HOST, "other": retry.UNTRUSTED_CERTIFICATE}
         for name, code in codes.items():
@@ -110,7 +112,7 @@ async def test_socks_proxy_gets_a_checked_address(secure: str, tmp_path: Path, s
 
 
 @pytest.mark.parametrize("scheme", ["", "http", "socks5h"])
-async def test_handshake_may_outlast_the_connect_timeout(trusting: Network, secure: str, scheme: str) -> None:
+async def test_handshake_may_outlast_the_connect_timeout(trusting: OriginNetwork, secure: str, scheme: str) -> None:
     async def delay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(1.2 if scheme != "http" else 2.2)
         from_server, to_server = await asyncio.open_connection(*(proxy.address if scheme else secure).split(":"))
@@ -123,7 +125,7 @@ async def test_handshake_may_outlast_the_connect_timeout(trusting: Network, secu
 
 
 @pytest.mark.parametrize("scheme", ["http", "socks5h"])
-async def test_error_blames_the_proxy_only_for_its_own_fault(trusting: Network, scheme: str) -> None:
+async def test_error_blames_the_proxy_only_for_its_own_fault(trusting: OriginNetwork, scheme: str) -> None:
     async def hang(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -143,7 +145,7 @@ async def test_error_blames_the_proxy_only_for_its_own_fault(trusting: Network, 
     assert clear.startswith(f"The proxy {rude} failed")
 
 
-async def test_idle_connections_are_limited(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_connections_are_limited(network: OriginNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network_module, "MAX_REUSED", 2)
     closed: list[bytes] = []
 
@@ -157,7 +159,9 @@ async def test_idle_connections_are_limited(network: Network, monkeypatch: pytes
         await until(lambda: len(closed) == 3, "all but two connections to close")
 
 
-async def test_address_is_checked_once_for_each_connection(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_address_is_checked_once_for_each_connection(
+    network: OriginNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     is_allowed = iter([True, False])
     monkeypatch.setattr(network_module.Reach, "allows", lambda *_: next(is_allowed))
     async with scripted(lambda request: Response(headers={"Connection": request.path[1:]}, body=b"x")) as server:
@@ -167,7 +171,9 @@ async def test_address_is_checked_once_for_each_connection(network: Network, mon
             await fetch(network, f"{server.url}/close")
 
 
-async def test_connection_from_a_lost_address_is_not_reused(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_from_a_lost_address_is_not_reused(
+    network: OriginNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     connections: list[asyncio.StreamWriter] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

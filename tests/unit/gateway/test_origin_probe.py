@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import origin_probe, resolver
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe, Probe
 from tests.support.fakes.clock import FakeClock
 from tests.support.ports import free_port
@@ -22,7 +22,7 @@ BODY, FOUND = bytes(1000), Probe(size=1000, validator='etag:"1"')
 
 
 @pytest.fixture
-def origins(network: Network) -> HttpOriginProbe:
+def origins(network: OriginNetwork) -> HttpOriginProbe:
     return HttpOriginProbe(network, FakeClock())
 
 
@@ -92,7 +92,7 @@ async def test_invalid_server_gives_no_result(origins: HttpOriginProbe, server: 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "127.1", "0x7f000001", "[::ffff:127.0.0.1]"])
 async def test_local_servers_are_not_probed(host: str) -> None:
-    origins = HttpOriginProbe(network := Network(resolver.Resolver().addresses), FakeClock())
+    origins = HttpOriginProbe(network := OriginNetwork(resolver.Resolver().addresses), FakeClock())
     async with scripted(lambda _: Response()) as server:
         local = spec(server.url.replace("127.0.0.1", host))
         assert await origins.probe(local) is None

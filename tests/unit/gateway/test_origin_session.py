@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.lenient_http import _ResponseFilter
-from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, Session
+from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, OriginSession
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.state import retry
 from tests.support.fakes.clock import FakeClock
@@ -28,12 +28,12 @@ OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 
 
-def session(network: Network, link: str, *headers: str, **options: str) -> Session:
+def session(network: OriginNetwork, link: str, *headers: str, **options: str) -> OriginSession:
     named = {name.replace("_", "-"): value for name, value in options.items()}
-    return Session(network, FakeClock(), [link], headers, named, ())
+    return OriginSession(network, FakeClock(), [link], headers, named, ())
 
 
-async def fetch(network: Network, link: str, *headers: str, **options: str) -> bytes:
+async def fetch(network: OriginNetwork, link: str, *headers: str, **options: str) -> bytes:
     with closing(await session(network, link, *headers, **options).get(link, {})) as response:
         return b"".join([block async for block in response.blocks()])
 
@@ -42,7 +42,7 @@ def basic(login: str) -> str:
     return f"Basic {base64.b64encode(login.encode()).decode()}"
 
 
-async def test_request_looks_like_one_from_aria2(network: Network) -> None:
+async def test_request_looks_like_one_from_aria2(network: OriginNetwork) -> None:
     target = "/a%2Fb/%7e[1]?sig=a%2bb+c"
     given = ("Cookie: a=b", "X-Own:1", "User-Agent: own", "Range: bytes=5-", "If-None-Match: *", "Content-Length: 9")
     async with scripted(lambda _: Response()) as server:
@@ -66,7 +66,9 @@ async def test_request_looks_like_one_from_aria2(network: Network) -> None:
         ("bob:p@", ["Authorization: Bearer t"], "Bearer t"),
     ],
 )
-async def test_header_overrides_link_and_options(network: Network, login: str, headers: list[str], sent: str) -> None:
+async def test_header_overrides_link_and_options(
+    network: OriginNetwork, login: str, headers: list[str], sent: str
+) -> None:
     async with scripted(lambda _: Response()) as server:
         link = f"http://{login}{server.address}/x"
         await fetch(network, link, *headers, http_user="ada", http_passwd="lovelace", referer="*")
@@ -75,7 +77,7 @@ async def test_header_overrides_link_and_options(network: Network, login: str, h
 
 
 @pytest.mark.parametrize("is_trusted", [False, True])
-async def test_secrets_go_only_to_trusted_servers(network: Network, is_trusted: bool) -> None:
+async def test_secrets_go_only_to_trusted_servers(network: OriginNetwork, is_trusted: bool) -> None:
     async with (
         scripted(lambda _: Response()) as other,
         scripted(lambda _: redirect(f"{other.url}/there")) as home,
@@ -91,7 +93,7 @@ async def test_secrets_go_only_to_trusted_servers(network: Network, is_trusted: 
     assert (second["Accept"], second["Host"]) == ("a/b", other.address)
 
 
-async def test_cookies_are_not_shared_between_downloads(network: Network) -> None:
+async def test_cookies_are_not_shared_between_downloads(network: OriginNetwork) -> None:
     async with scripted(lambda _: Response(headers={"Set-Cookie": "session=1; Path=/"})) as server:
         first = session(network, server.url)
         for one in (first, first, session(network, server.url)):
@@ -106,7 +108,7 @@ async def test_cookies_are_not_shared_between_downloads(network: Network) -> Non
         *((target, 1) for target in ("file:///etc/passwd", "//[", "http://a:99999/", "data:,")),
     ],
 )
-async def test_invalid_redirect_needs_a_new_link(network: Network, location: str, requests: int) -> None:
+async def test_invalid_redirect_needs_a_new_link(network: OriginNetwork, location: str, requests: int) -> None:
     async with scripted(lambda _: redirect(location)) as server:
         with pytest.raises(GatewayError) as raised:
             await fetch(network, f"{server.url}/x")
@@ -118,7 +120,7 @@ async def test_invalid_redirect_needs_a_new_link(network: Network, location: str
 
 
 @pytest.mark.parametrize("location", ["ftp://origin/x", "sftp://origin/x", "magnet:?xt=urn:btih:" + "a" * 40])
-async def test_redirect_to_another_protocol_is_left_to_aria2(network: Network, location: str) -> None:
+async def test_redirect_to_another_protocol_is_left_to_aria2(network: OriginNetwork, location: str) -> None:
     async with scripted(lambda _: redirect(location)) as server:
         with pytest.raises(Redirected) as raised:
             await fetch(network, server.url)
@@ -148,7 +150,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=GARBAGE)
-async def test_garbage_is_an_error_without_secrets(network: Network, garbage: bytes) -> None:
+async def test_garbage_is_an_error_without_secrets(network: OriginNetwork, garbage: bytes) -> None:
     async with scripted(lambda _: Response(head=garbage)) as server:
         with pytest.raises(GatewayError) as raised:
             await fetch(network, f"http://bob:secret@{server.address}/x?token=secret", "Cookie: secret")
@@ -190,7 +192,7 @@ class Recorder(asyncio.Protocol, asyncio.Transport):
 
 
 @pytest.mark.parametrize("raw", TOLERATED.values(), ids=TOLERATED)
-async def test_odd_head_is_read_wherever_it_is_split(network: Network, raw: bytes) -> None:
+async def test_odd_head_is_read_wherever_it_is_split(network: OriginNetwork, raw: bytes) -> None:
     def filtered(*parts: bytes) -> tuple[str, bytes]:
         response_filter = _ResponseFilter(recorder := Recorder(), recorder)
         for part in parts:
@@ -210,7 +212,7 @@ async def test_odd_head_is_read_wherever_it_is_split(network: Network, raw: byte
 @pytest.mark.parametrize("is_chunked", [False, True])
 @pytest.mark.parametrize("extra", [b"", OK + b"Content-Length: 1\r\n\r\nx"], ids=["clean", "extra"])
 async def test_connection_is_reused_only_after_a_clean_end(
-    network: Network, size: int, is_chunked: bool, extra: bytes
+    network: OriginNetwork, size: int, is_chunked: bool, extra: bytes
 ) -> None:
     body, connections = b"body" * (size // 4), []
     chunks = CHUNKED + b"%x\r\n%b\r\n0\r\n\r\n" % (size, body)
@@ -225,7 +227,7 @@ async def test_connection_is_reused_only_after_a_clean_end(
     assert len(connections) == (2 if extra else 1)
 
 
-async def test_malformed_chunk_ends_the_body(network: Network) -> None:
+async def test_malformed_chunk_ends_the_body(network: OriginNetwork) -> None:
     has_head = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -252,7 +254,9 @@ async def test_malformed_chunk_ends_the_body(network: Network) -> None:
         (b"\r\nbody", True),
     ],
 )
-async def test_bytes_before_a_break_arrive(network: Network, rest: bytes, resets: bool, is_read_late: bool) -> None:
+async def test_bytes_before_a_break_arrive(
+    network: OriginNetwork, rest: bytes, resets: bool, is_read_late: bool
+) -> None:
     may_break = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -276,5 +280,5 @@ async def test_bytes_before_a_break_arrive(network: Network, rest: bytes, resets
 
 @pytest.mark.parametrize("checks", [True, False])
 async def test_certificate_check_follows_the_node_setting(checks: bool) -> None:
-    context = await Network(Resolver().addresses, check_certificate=checks).tls_context()
+    context = await OriginNetwork(Resolver().addresses, check_certificate=checks).tls_context()
     assert (context.check_hostname, context.verify_mode == ssl.CERT_REQUIRED) == (checks, checks)

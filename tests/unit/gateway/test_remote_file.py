@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
 from ariacluster_node.gateway.version_record import VersionRecord
@@ -16,7 +16,7 @@ from tests.unit.gateway.test_response_headers import parsed
 BODY = bytes(2000)
 
 
-async def opened(network: Network, link: str, folder: Path) -> RemoteFile:
+async def opened(network: OriginNetwork, link: str, folder: Path) -> RemoteFile:
     remote = RemoteFile(session(network, link), VersionRecord(folder), [link], FileSpec())
     (await remote.open(remote.mirrors[0], ByteRange())).close()
     return remote
@@ -37,7 +37,7 @@ async def opened(network: Network, link: str, folder: Path) -> RemoteFile:
     ],
 )
 async def test_range_is_compared_with_the_first_response(
-    network: Network, tmp_path: Path, first: str, part: str, code: int
+    network: OriginNetwork, tmp_path: Path, first: str, part: str, code: int
 ) -> None:
     headers, found = parsed(first.splitlines()), 0
     async with scripted(lambda asked: file(asked, BODY, headers)) as server:
@@ -50,7 +50,7 @@ async def test_range_is_compared_with_the_first_response(
     assert found == code
 
 
-async def test_file_is_staged_under_a_name_that_every_disk_accepts(network: Network, tmp_path: Path) -> None:
+async def test_file_is_staged_under_a_name_that_every_disk_accepts(network: OriginNetwork, tmp_path: Path) -> None:
     headers = {"Content-Disposition": 'attachment; filename="a: b?.mkv"'}
     async with scripted(lambda asked: file(asked, BODY, headers)) as server:
         remote = await opened(network, f"{server.url}/get", tmp_path)

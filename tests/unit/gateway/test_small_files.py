@@ -14,7 +14,7 @@ from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.gateway import small_files
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
@@ -37,7 +37,7 @@ PACKED = gzip.compress(BODY)
 
 
 def open_client(
-    network: Network, url: str, relays: "Relays | None" = None, received: list[int] | None = None, **fields: Any
+    network: OriginNetwork, url: str, relays: "Relays | None" = None, received: list[int] | None = None, **fields: Any
 ) -> SmallFileClient:
     balancer = UplinkBalancer()
     balancer.relays = relays
@@ -51,7 +51,7 @@ async def fetch(client: SmallFileClient, url: str, **fields: Any) -> SmallFile |
         return await connection.fetch(Entry(path="folder/a.bin", url=url, **fields))
 
 
-async def fetch_one(network: Network, response: Response, **fields: Any) -> SmallFile | None:
+async def fetch_one(network: OriginNetwork, response: Response, **fields: Any) -> SmallFile | None:
     async with scripted(lambda _: response) as server:
         client = open_client(network, server.url)
         return await fetch(client, f"{server.url}/a.bin", **fields)
@@ -84,7 +84,7 @@ async def fetch_many(client: SmallFileClient, url: str, count: int) -> list[Smal
     ids=lambda _: "",
 )
 async def test_file_that_fits_its_entry_is_returned(
-    network: Network, response: Response, fields: dict[str, Any], data: bytes
+    network: OriginNetwork, response: Response, fields: dict[str, Any], data: bytes
 ) -> None:
     assert await fetch_one(network, response, **fields) == SmallFile(data)
 
@@ -107,7 +107,7 @@ async def test_file_that_fits_its_entry_is_returned(
     ],
 )
 async def test_wrong_response_fails_after_one_request(
-    network: Network, response: Response, fields: dict[str, Any], code: int
+    network: OriginNetwork, response: Response, fields: dict[str, Any], code: int
 ) -> None:
     async with scripted(lambda _: response) as server:
         client = open_client(network, server.url)
@@ -126,11 +126,13 @@ async def test_wrong_response_fails_after_one_request(
         redirect("ftp://example.org/a.bin"),
     ],
 )
-async def test_response_that_is_no_whole_small_file_is_left_to_aria2(network: Network, response: Response) -> None:
+async def test_response_that_is_no_whole_small_file_is_left_to_aria2(
+    network: OriginNetwork, response: Response
+) -> None:
     assert await fetch_one(network, response) is None
 
 
-async def test_entry_for_aria2_costs_no_request(network: Network) -> None:
+async def test_entry_for_aria2_costs_no_request(network: OriginNetwork) -> None:
     async with scripted(lambda _: Response()) as server:
         client = open_client(network, server.url)
         assert await fetch(client, server.url, size=len(LARGE)) is None
@@ -139,7 +141,7 @@ async def test_entry_for_aria2_costs_no_request(network: Network) -> None:
     assert not server.requests
 
 
-async def test_file_has_validator_and_remote_time_and_is_counted(network: Network) -> None:
+async def test_file_has_validator_and_remote_time_and_is_counted(network: OriginNetwork) -> None:
     date, received = "Thu, 01 Jan 1970 00:00:07 GMT", list[int]()
     async with (
         scripted(lambda _: Response(headers={"ETag": '"1"', "Last-Modified": date}, body=BODY)) as server,
@@ -149,7 +151,7 @@ async def test_file_has_validator_and_remote_time_and_is_counted(network: Networ
     assert sum(received) == len(BODY)
 
 
-async def test_secrets_go_only_to_the_server_of_the_group(network: Network) -> None:
+async def test_secrets_go_only_to_the_server_of_the_group(network: OriginNetwork) -> None:
     async with (
         scripted(lambda _: Response(body=BODY)) as other,
         scripted(lambda _: redirect(other.url)) as server,
@@ -164,7 +166,7 @@ async def test_secrets_go_only_to_the_server_of_the_group(network: Network) -> N
 
 
 async def test_server_on_this_machine_is_refused() -> None:
-    network = Network(Resolver().addresses)
+    network = OriginNetwork(Resolver().addresses)
     with pytest.raises(GatewayError) as caught:
         await fetch_one(network, Response(body=BODY))
     await network.close()
@@ -226,7 +228,9 @@ def test_limit_halves_once_for_simultaneous_refusals_and_recovers() -> None:
     assert values_of(limit, lambda value: value / 0.02, 10)[-1] == 32
 
 
-async def test_refusal_of_added_connections_fails_no_file(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_refusal_of_added_connections_fails_no_file(
+    network: OriginNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(small_files, "MAX_BUSY_SHARE", 2)  # the server runs in the same loop
     async with scripted(script := SlowServer(most=10)) as server:
         client = open_client(network, server.url)
@@ -234,14 +238,14 @@ async def test_refusal_of_added_connections_fails_no_file(network: Network, monk
     assert script.refused
 
 
-async def test_server_that_allows_one_connection_fails_no_file(network: Network) -> None:
+async def test_server_that_allows_one_connection_fails_no_file(network: OriginNetwork) -> None:
     async with scripted(SlowServer(most=1)) as server:
         client = open_client(network, server.url)
         await fetch_many(client, server.url, 10)
 
 
 @pytest.mark.parametrize("option", ["split", "max-connection-per-server"])
-async def test_option_limits_connections_with_those_of_relays(network: Network, option: str) -> None:
+async def test_option_limits_connections_with_those_of_relays(network: OriginNetwork, option: str) -> None:
     script = SlowServer()
 
     async def relay(_: FileRequest) -> SmallFile:
@@ -257,7 +261,7 @@ async def test_option_limits_connections_with_those_of_relays(network: Network, 
     assert any(file.is_relayed for file in files)
 
 
-async def test_cancelled_waiters_leave_no_connection_taken(network: Network) -> None:
+async def test_cancelled_waiters_leave_no_connection_taken(network: OriginNetwork) -> None:
     async with (
         scripted(lambda _: Response(body=BODY)) as server,
     ):
@@ -313,7 +317,7 @@ def answering(answer: object) -> Relays:
     return Relays(respond)
 
 
-async def test_relay_takes_files_from_the_same_queue(network: Network) -> None:
+async def test_relay_takes_files_from_the_same_queue(network: OriginNetwork) -> None:
     relays = answering(SmallFile(BODY))
     async with scripted(SlowServer()) as server:
         client = open_client(network, server.url, relays)
@@ -325,7 +329,7 @@ async def test_relay_takes_files_from_the_same_queue(network: Network) -> None:
     "answer", [Conflict("relay.refused"), Unavailable("relay.refused"), SmallFile(b"wrong"), "nonsense", None]
 )
 async def test_failing_relay_costs_no_file_and_is_left_out(
-    network: Network, answer: object, monkeypatch: pytest.MonkeyPatch
+    network: OriginNetwork, answer: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(small_files, "PATIENCE_S", 0.0)
     monkeypatch.setattr(small_files, "FIRST_PAUSE_S", 60.0)
@@ -337,7 +341,7 @@ async def test_failing_relay_costs_no_file_and_is_left_out(
     assert 0 < len(relays.requests) <= 8
 
 
-async def test_missing_file_does_not_cost_the_relay(network: Network) -> None:
+async def test_missing_file_does_not_cost_the_relay(network: OriginNetwork) -> None:
     async def relay(request: FileRequest) -> SmallFile:
         if request.link.endswith("missing"):
             raise Conflict("failure.not_found")
@@ -356,7 +360,7 @@ async def test_missing_file_does_not_cost_the_relay(network: Network) -> None:
     assert (file.is_relayed, len(relays.requests)) == (True, 2)
 
 
-async def test_relayed_file_that_nothing_confirms_is_fetched_directly(network: Network) -> None:
+async def test_relayed_file_that_nothing_confirms_is_fetched_directly(network: OriginNetwork) -> None:
     relays = answering(SmallFile(b"Welcome to our hotel"))
     async with scripted(lambda _: Response(body=BODY)) as server:
         client = open_client(network, server.url, relays)
@@ -366,7 +370,7 @@ async def test_relayed_file_that_nothing_confirms_is_fetched_directly(network: N
     assert relays.requests
 
 
-async def test_browser_session_is_not_relayed(network: Network) -> None:
+async def test_browser_session_is_not_relayed(network: OriginNetwork) -> None:
     relays = answering(SmallFile(BODY))
     async with (
         scripted(SlowServer()) as server,

@@ -14,9 +14,9 @@ from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.gateway_jobs import addresses_to_split
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.gateway.origin_session import Session
+from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.uplinks import DIRECT, Body, Part
@@ -32,7 +32,7 @@ SAME_HEAD = DATA[:START] + OTHER[START:]
 class LocalRelay:
     """Makes the requests of a relay, with a header in place of its address."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginNetwork) -> None:
         self._network = network
 
     def available(self, task_ids: Sequence[str]) -> dict[str, list[str]]:
@@ -41,16 +41,18 @@ class LocalRelay:
     async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
         assert isinstance(request, RelayRequest)
         try:
-            return await open_range(Session(self._network, FakeClock(), [request.link], ["Via: 1"], {}, ()), request)
+            return await open_range(
+                OriginSession(self._network, FakeClock(), [request.link], ["Via: 1"], {}, ()), request
+            )
         except GatewayError as error:
             raise Conflict(error.message) from None
 
 
-async def relayed_bytes(network: Network, folder: Path, for_relay: Script) -> int:
+async def relayed_bytes(network: OriginNetwork, folder: Path, for_relay: Script) -> int:
     """Read and check the third of three connections, which goes to the relay."""
     async with scripted(lambda one: for_relay(one) if "Via" in one.headers else file(one, DATA)) as server:
         links = [f"{server.url}/f.bin"]
-        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), folder, lambda: None)
+        download = GatewayDownload(OriginSession(network, FakeClock(), links, (), {}, ()), folder, lambda: None)
         download.uplinks.balancer.relays = LocalRelay(network)
         download.add_file(links, FileSpec())
         with (
@@ -66,7 +68,7 @@ async def relayed_bytes(network: Network, folder: Path, for_relay: Script) -> in
         return download.uplinks.relayed_bytes
 
 
-async def test_relay_brings_its_part(network: Network, tmp_path: Path) -> None:
+async def test_relay_brings_its_part(network: OriginNetwork, tmp_path: Path) -> None:
     assert await relayed_bytes(network, tmp_path, lambda request: file(request, DATA)) == SIZE - START
 
 
@@ -83,11 +85,11 @@ UNUSABLE: dict[str, Script] = {
 
 
 @pytest.mark.parametrize("case", UNUSABLE)
-async def test_relay_without_the_same_file_brings_nothing(network: Network, tmp_path: Path, case: str) -> None:
+async def test_relay_without_the_same_file_brings_nothing(network: OriginNetwork, tmp_path: Path, case: str) -> None:
     assert await relayed_bytes(network, tmp_path, UNUSABLE[case]) == 0
 
 
-async def test_relay_stops_when_its_version_changes(network: Network, tmp_path: Path) -> None:
+async def test_relay_stops_when_its_version_changes(network: OriginNetwork, tmp_path: Path) -> None:
     def for_relay(request: Request) -> Response:
         is_early = request.headers["Range"].startswith(("bytes=0-", f"bytes={START}-"))
         if is_early:  # the server shortens the range, so the relay has to ask again
@@ -97,7 +99,9 @@ async def test_relay_stops_when_its_version_changes(network: Network, tmp_path: 
     assert 0 < await relayed_bytes(network, tmp_path, for_relay) < SIZE - START
 
 
-async def test_stalled_relay_loses_its_part(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_relay_loses_its_part(
+    network: OriginNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def for_relay(request: Request) -> Response:
         response = file(request, DATA)
         return replace(response, cut=5000, cut_when=asyncio.Event()) if len(response.body) > 5000 else response
@@ -109,12 +113,12 @@ async def test_stalled_relay_loses_its_part(network: Network, tmp_path: Path, mo
 
 @asynccontextmanager
 async def connected(
-    network: Network, folder: Path, script: Script, count: int, headers: Sequence[str] = ()
+    network: OriginNetwork, folder: Path, script: Script, count: int, headers: Sequence[str] = ()
 ) -> AsyncIterator[list[Part]]:
     """Yield the parts of `count` connections. The third is the relay's first, and the last has nearly the whole file."""
     async with scripted(script) as server:
         links = [f"{server.url}/f.bin"]
-        download = GatewayDownload(Session(network, FakeClock(), links, headers, {}, ()), folder, lambda: None)
+        download = GatewayDownload(OriginSession(network, FakeClock(), links, headers, {}, ()), folder, lambda: None)
         download.uplinks.balancer.relays = LocalRelay(network)
         download.add_file(links, FileSpec())
         with ExitStack() as replies:
@@ -127,7 +131,7 @@ async def connected(
     ("count", "node"), [(3, "relay"), (3, DIRECT), (2, "relay")], ids=["stays", "returns", "leaves"]
 )
 async def test_running_part_survives_expiry_of_its_link(
-    network: Network, tmp_path: Path, count: int, node: str
+    network: OriginNetwork, tmp_path: Path, count: int, node: str
 ) -> None:
     has_expired = False
     async with connected(
@@ -140,12 +144,12 @@ async def test_running_part_survives_expiry_of_its_link(
         assert is_right
 
 
-async def test_download_with_entered_cookie_has_no_relay(network: Network, tmp_path: Path) -> None:
+async def test_download_with_entered_cookie_has_no_relay(network: OriginNetwork, tmp_path: Path) -> None:
     async with connected(network, tmp_path, lambda one: file(one, DATA), 3, ["Cookie: session=1"]) as parts:
         assert parts[-1].choices == [DIRECT]
 
 
-async def test_slow_relay_keeps_one_connection(network: Network, tmp_path: Path) -> None:
+async def test_slow_relay_keeps_one_connection(network: OriginNetwork, tmp_path: Path) -> None:
     async with connected(network, tmp_path, lambda one: file(one, DATA), 6) as parts:
         shares = parts[0].uplinks.shares
         for node, downloaded in ((DIRECT, 10_000), ("relay", 1000)):
@@ -154,7 +158,7 @@ async def test_slow_relay_keeps_one_connection(network: Network, tmp_path: Path)
         await until(lambda: shares["relay"].parts == 1, "the others have moved", timeout=5)
 
 
-async def test_idle_node_takes_part_of_silent_relay(network: Network, tmp_path: Path) -> None:
+async def test_idle_node_takes_part_of_silent_relay(network: OriginNetwork, tmp_path: Path) -> None:
     async with connected(network, tmp_path, lambda one: file(one, DATA), 3) as parts:
         parts[0].uplinks.shares[DIRECT].downloaded = SIZE
         parts[0].uplinks.balancer.load.update({DIRECT: -2})  # as if its own parts had ended
@@ -163,7 +167,7 @@ async def test_idle_node_takes_part_of_silent_relay(network: Network, tmp_path: 
 
 @pytest.mark.parametrize("token", ["first", "own"])
 async def test_relay_follows_redirect_only_to_signed_address_of_its_own(
-    network: Network, tmp_path: Path, token: str
+    network: OriginNetwork, tmp_path: Path, token: str
 ) -> None:
     used = set()
 
@@ -180,7 +184,7 @@ async def test_relay_follows_redirect_only_to_signed_address_of_its_own(
 
 
 async def test_part_leaves_stalled_relay_without_waiting_for_it(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    network: OriginNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def script(request: Request) -> Response:
         response = file(request, DATA)
@@ -198,7 +202,7 @@ async def test_part_leaves_stalled_relay_without_waiting_for_it(
 
 
 async def test_relay_gets_the_time_that_a_slow_server_needs(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    network: OriginNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def script(request: Request) -> Response:
         await asyncio.sleep(0.6)
@@ -209,7 +213,7 @@ async def test_relay_gets_the_time_that_a_slow_server_needs(
         assert len(await anext(parts[-1].blocks())) == parts[-1].uplinks.relayed_bytes
 
 
-async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: Network, tmp_path: Path) -> None:
+async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: OriginNetwork, tmp_path: Path) -> None:
     async with connected(network, tmp_path, lambda one: file(one, DATA), 3) as parts:
         uplinks = parts[-1].uplinks
         uplinks.records["relay", parts[-1].mirror.link].not_before = asyncio.get_running_loop().time() + 300
@@ -219,7 +223,7 @@ async def test_relay_helps_again_as_soon_as_its_own_work_ends(network: Network, 
         await until(lambda: "relay" in parts[-1].choices, "the relay may be asked", timeout=5)
 
 
-async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: Network, tmp_path: Path) -> None:
+async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: OriginNetwork, tmp_path: Path) -> None:
     asked, may_answer = asyncio.Event(), asyncio.Event()
 
     async def script(request: Request) -> Response:
@@ -230,7 +234,7 @@ async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: N
 
     async with scripted(script) as server, asyncio.timeout(5), asyncio.TaskGroup() as group:
         links = [f"{server.url}/slow", f"{server.url}/fast"]
-        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        download = GatewayDownload(OriginSession(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
         download.uplinks.balancer.relays = LocalRelay(network)
         download.add_file(links, FileSpec())
         for number in range(2):
@@ -242,10 +246,10 @@ async def test_server_that_delays_ranges_does_not_hold_up_other_links(network: N
         (await slow).close()
 
 
-async def test_first_mirror_does_not_get_all_connections_for_relays(network: Network, tmp_path: Path) -> None:
+async def test_first_mirror_does_not_get_all_connections_for_relays(network: OriginNetwork, tmp_path: Path) -> None:
     async with scripted(lambda one: file(one, DATA)) as server:
         links = (f"{server.url}/one", f"{server.url}/other")
-        download = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        download = GatewayDownload(OriginSession(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
         download.uplinks.balancer.relays = LocalRelay(network)
         job, status = Aria2Job(gid="1", urls=links, folder=tmp_path), Download(gid="1", status="active", total=SIZE)
         for number, expected in enumerate([[], download.add_file(links, FileSpec())]):

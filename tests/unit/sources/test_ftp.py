@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import walk
 from ariacluster_node.sources.ftp import Line, parse_list, parse_mlsd
@@ -19,7 +19,7 @@ FILE = b"type=file;size=1; a\r\n"
 
 
 async def list_link(link: str, *, allow_local: bool = True) -> Listing:
-    lister = SourceLister(Network(Resolver().addresses, allow_local=allow_local), SystemClock())
+    lister = SourceLister(OriginNetwork(Resolver().addresses, allow_local=allow_local), SystemClock())
     return await lister.list_files(TaskSpec(urls=(link,), group=GroupSpec()))
 
 

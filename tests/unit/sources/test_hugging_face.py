@@ -12,7 +12,7 @@ from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import GroupSpec, Listed, TaskSpec
 from ariacluster.domain.task_validation import validate_task
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources.lister import SourceLister
@@ -38,7 +38,7 @@ async def listed(tree: Script) -> list[Entry]:
         assert request.path == f"/hub/api/models/o/m/tree/{SHA}"
         return tree(request)
 
-    network = Network(Resolver().addresses)
+    network = OriginNetwork(Resolver().addresses)
     async with scripted(answer) as server:
         link, source = folder_links.resolve("hf://o/m", f"{server.url}/hub")
         spec, lister = TaskSpec(urls=(link,), group=GroupSpec(source=source)), SourceLister(network, SystemClock())

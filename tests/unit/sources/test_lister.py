@@ -13,7 +13,7 @@ from ariacluster.domain import folder_links
 from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
 from ariacluster.domain.listing import Entry, SkippedEntry
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources import folder_tree, lister, page_budget, page_requests, walk
 from ariacluster_node.sources.interface import Listing
@@ -60,7 +60,7 @@ async def listing_of(
     script: Script, source: str = "", exclude: tuple[str, ...] = (), detect: bool = False, rest: str = ""
 ) -> Listing:
     """List /d/ as a node that may use no other server on its machine."""
-    network = Network(Resolver().addresses)
+    network = OriginNetwork(Resolver().addresses)
     async with scripted(script) as server:
         spec = TaskSpec(urls=(f"{server.url}/d/{rest}",), group=GroupSpec(source=source, exclude=exclude))
         try:
@@ -413,7 +413,7 @@ async def test_large_pages_of_all_listings_take_turns(monkeypatch: pytest.Monkey
         return page
 
     monkeypatch.setattr(page_requests.Pages, "_read", watched_read)
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     shared = lister.SourceLister(network, SystemClock())
     async with scripted(script) as server:
         spec = TaskSpec(urls=(f"{server.url}/d/",), group=GroupSpec(source="index"))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
-from ariacluster_node.gateway.connections import Network
+from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.interface import SmallFile
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.resolver import Resolver
@@ -28,7 +28,7 @@ GROUP = GroupSpec(source="index", listing=StoredListing(pages=("0" * 64,), file_
 class Cluster:
     """The node `m` runs a task, and `n` has another uplink."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginNetwork) -> None:
         self._network, self._site = network, FakeSite()
 
     async def run(self, spec: TaskSpec) -> None:
@@ -56,7 +56,7 @@ class Cluster:
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[Cluster]:
-    network = Network(Resolver().addresses, allow_local=True)
+    network = OriginNetwork(Resolver().addresses, allow_local=True)
     yield Cluster(network)
     await network.close()
 
