@@ -11,21 +11,19 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 import typer.main
 from typer.core import TyperCommand, TyperGroup
 
+from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.safe_text import hide_secrets
 from ariacluster.line_breaks import wrapped_for
 
 if TYPE_CHECKING:
     from ariacluster.cli.output import Output
     from ariacluster.client.client import NodeClient
-
-
-OutputFormat = Literal["table", "json", "ndjson"]
 
 OutputOption = Annotated[
     OutputFormat | None,

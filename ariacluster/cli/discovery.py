@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ariacluster.cli.commands.up_doctor import node_module_command
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.installed_programs import node_module_command
 
 DISCOVERY_TIMEOUT_S = 1.5
 """Seconds to wait for mDNS answers. They usually arrive within half a second."""

@@ -4,20 +4,18 @@ import os
 import sys
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import Any, TextIO
 
 import msgspec
 from rich.console import Console
 from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.safe_text import hide_secrets, json_safe, plain
 from ariacluster.cli.tables_and_bars import wrap_words
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.error_documents import problem_of
-
-if TYPE_CHECKING:
-    from ariacluster.cli.command_groups import OutputFormat
 
 PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""
@@ -38,7 +36,7 @@ def exit_code(error: AriaClusterError) -> int:
 class Output:
     """Prints results to `out` and everything else to `err`."""
 
-    def __init__(self, format: "OutputFormat" = "table", out: TextIO | None = None, err: TextIO | None = None) -> None:
+    def __init__(self, format: OutputFormat = "table", out: TextIO | None = None, err: TextIO | None = None) -> None:
         self.format = format
         self.out = out or sys.stdout
         self.err = err or sys.stderr

@@ -11,7 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from ariacluster.cli.command_groups import Invocation, Work
-from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.prompt import confirm_or_exit

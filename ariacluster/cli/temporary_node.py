@@ -7,10 +7,10 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from ariacluster.cli.commands.up_doctor import find
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
+from ariacluster.installed_programs import find_program
 from ariacluster.node_settings import TEMPORARY_NODE
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class NodeEnded(Exception):
 
 def own_command(*arguments: str) -> list[str]:
     """Return the command line that runs this program with `arguments`."""
-    return [find("ariacluster") or "ariacluster", *arguments]
+    return [find_program("ariacluster") or "ariacluster", *arguments]
 
 
 async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNode], Awaitable[T]]) -> T:

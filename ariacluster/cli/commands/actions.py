@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
+from ariacluster.cli.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result

@@ -21,7 +21,7 @@ from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.add_again import OutOfReach, file_for, folder_for, offer_new_download
 from ariacluster.cli.commands.add_folders import GroupAdder
 from ariacluster.cli.commands.add_models import HubLinks
-from ariacluster.cli.commands.completion import complete_nodes, complete_tags
+from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks

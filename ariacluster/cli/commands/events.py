@@ -6,7 +6,7 @@ from typing import Annotated, NamedTuple
 import typer
 
 from ariacluster.cli.command_groups import Invocation, command
-from ariacluster.cli.commands.completion import complete_nodes, complete_tasks
+from ariacluster.cli.completion import complete_nodes, complete_tasks
 from ariacluster.cli.event_view import event_lines
 from ariacluster.cli.output import Output
 from ariacluster.cli.task_selection import find_task

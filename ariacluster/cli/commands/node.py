@@ -12,7 +12,7 @@ from ariacluster import units
 from ariacluster.cli.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import node_removal
-from ariacluster.cli.commands.completion import complete_nodes
+from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state

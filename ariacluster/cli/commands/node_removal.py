@@ -7,7 +7,7 @@ import typer
 
 from ariacluster.cli import prompt
 from ariacluster.cli.command_groups import Invocation
-from ariacluster.cli.commands.completion import complete_nodes
+from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.task_options import node_on_this_machine

@@ -16,9 +16,9 @@ import typer
 
 from ariacluster import node_settings
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands.up_doctor import find
 from ariacluster.cli.node_options import SECTIONS, as_arguments, given_settings, with_node_options
 from ariacluster.domain.errors import ConfigError, StartFailed
+from ariacluster.installed_programs import find_program
 from ariacluster.node_settings import PATHS, Settings
 
 NAME = "ariacluster.service"
@@ -158,7 +158,7 @@ def _check_systemd(service: Service, arguments: list[str]) -> None:
 
 def _program() -> str:
     """Return the path of `ariacluster`. The system service cannot read home folders."""
-    program = str(Path(find("ariacluster") or "ariacluster").resolve())
+    program = str(Path(find_program("ariacluster") or "ariacluster").resolve())
     if os.geteuid() == 0 and program.startswith(("/home/", "/root/", "/run/user/")):
         raise StartFailed(
             f"The system service can't run {program}, because it is in a home folder. Install Aria Cluster elsewhere, for "

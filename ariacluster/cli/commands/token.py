@@ -7,7 +7,7 @@ from rich.text import Text
 
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.cluster_lock import show_change
-from ariacluster.cli.commands.completion import complete_tokens
+from ariacluster.cli.completion import complete_tokens
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Column, table
 from ariacluster.client.address import TOKEN_VARIABLE

@@ -2,10 +2,6 @@
 
 import importlib.util
 import os
-import shutil
-import sys
-import sysconfig
-from pathlib import Path
 from typing import Any, NoReturn
 
 import typer
@@ -15,9 +11,7 @@ from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, CommandWithSec
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.node_options import ConfigOption, with_node_options
 from ariacluster.domain.errors import StartFailed
-
-NODE_PROGRAM = "ariacluster-node"
-NODE_PACKAGE = "ariacluster_node"
+from ariacluster.installed_programs import NODE_PACKAGE, NODE_PROGRAM, find_program, node_module_command
 
 
 class PassThroughCommand(TyperCommand):
@@ -69,24 +63,8 @@ def doctor(ctx: typer.Context) -> None:
     _execute(ctx, [*node_module_command("doctor"), *(["-o", output_format] if output_format else [])])
 
 
-def node_module_command(module: str) -> list[str]:
-    """Return the start of the command line that runs a module of the node package."""
-    # -P: don't import modules from the current folder.
-    return [sys.executable, "-P", "-m", f"{NODE_PACKAGE}.{module}"]
-
-
-def find(program: str) -> str | None:
-    """Return the path of a program: the one installed with this one, else the one on `$PATH`."""
-    folders = [Path(sys.executable).parent, Path(sys.argv[0]).resolve().parent, Path(sysconfig.get_path("scripts"))]
-    for folder in folders:
-        candidate = folder / program
-        if os.access(candidate, os.X_OK) and candidate.is_file():
-            return str(candidate)
-    return shutil.which(program)
-
-
 def _require(ctx: typer.Context, program: str) -> str:
-    return find(program) or _fail(ctx, f"The program {program} is not installed.")
+    return find_program(program) or _fail(ctx, f"The program {program} is not installed.")
 
 
 def _execute(ctx: typer.Context, command: list[str]) -> NoReturn:

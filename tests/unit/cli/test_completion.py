@@ -95,7 +95,7 @@ async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytes
         await held.wait()
         writer.close()
 
-    monkeypatch.setattr("ariacluster.cli.commands.completion.TIMEOUT_S", 0.05)
+    monkeypatch.setattr("ariacluster.cli.completion.TIMEOUT_S", 0.05)
     async with await asyncio.start_server(hold, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         assert await asyncio.to_thread(offered, "node drain ", f"http://127.0.0.1:{port}") == []

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ariacluster.cli.commands import up_doctor
-from ariacluster.cli.commands.up_doctor import NODE_PROGRAM
 from ariacluster.cli.main import main
+from ariacluster.installed_programs import NODE_PROGRAM, find_program
 
 
 class Started(Exception):
@@ -25,7 +25,7 @@ def test_up_passes_all_arguments_on(arguments: list[str], monkeypatch: pytest.Mo
 
     monkeypatch.setenv("ARIACLUSTER_PROG", "")
     monkeypatch.setattr(os, "execv", execv)
-    monkeypatch.setattr(up_doctor, "find", lambda _: "/bin/node-program")
+    monkeypatch.setattr(up_doctor, "find_program", lambda _: "/bin/node-program")
     with pytest.raises(Started):
         main(["up", *arguments])
     assert seen == ["/bin/node-program", "/bin/node-program", *arguments, "ariacluster up"]
@@ -34,7 +34,7 @@ def test_up_passes_all_arguments_on(arguments: list[str], monkeypatch: pytest.Mo
 def test_help_of_up_is_grouped_and_needs_no_node(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(up_doctor, "find", lambda _: None)
+    monkeypatch.setattr(up_doctor, "find_program", lambda _: None)
     assert main(["up", "--help"]) == 0
     shown = capsys.readouterr().out
     assert "\nOptions:\n  --dir FOLDER" in shown and "\nHTTPS:\n  --tls-cert FILE" in shown
@@ -49,17 +49,17 @@ def test_find_prefers_the_program_installed_with_this_one(tmp_path: Path, monkey
     monkeypatch.setattr(sys, "argv", ["/nowhere/ariacluster"])
     monkeypatch.setattr("sysconfig.get_path", lambda _: "/nowhere")
     monkeypatch.setattr(sys, "executable", str(tmp_path / "beside" / "python"))
-    assert up_doctor.find(NODE_PROGRAM) == str(tmp_path / "beside" / NODE_PROGRAM)
+    assert find_program(NODE_PROGRAM) == str(tmp_path / "beside" / NODE_PROGRAM)
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
-    assert up_doctor.find(NODE_PROGRAM) == str(tmp_path / "path" / NODE_PROGRAM)
+    assert find_program(NODE_PROGRAM) == str(tmp_path / "path" / NODE_PROGRAM)
 
 
 def test_missing_program_is_reported_in_one_sentence(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(up_doctor, "find", lambda _: None)
+    monkeypatch.setattr(up_doctor, "find_program", lambda _: None)
     assert main(["up"]) == 1
     assert capsys.readouterr().err.startswith("error: The program ariacluster-node is not installed")
-    monkeypatch.setattr(up_doctor, "find", lambda _: "/nowhere/ariacluster-node")
+    monkeypatch.setattr(up_doctor, "find_program", lambda _: "/nowhere/ariacluster-node")
     assert main(["up"]) == 1
     assert "No such file" in capsys.readouterr().err
