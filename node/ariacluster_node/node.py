@@ -20,9 +20,8 @@ from ariacluster.node_settings import TEMPORARY_NODE, Settings
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node import terminal_messages
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.request_guard import RequestGuard
-from ariacluster_node.api.server import webapp_process, webapp_proxy
+from ariacluster_node.api.server import client_limits, webapp_process, webapp_proxy
 from ariacluster_node.api.server.https import ServerCertificate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol import routes
-from ariacluster_node.api import client_limits, peers
+from ariacluster_node.api import peers
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
 from tests.support.joining import join_request, member_named

@@ -16,7 +16,7 @@ import pytest
 from aiohttp import web
 
 from ariacluster.protocol import routes
-from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
+from ariacluster_node.api.server.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.commands import COMMAND_VERSION

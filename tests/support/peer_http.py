@@ -9,7 +9,7 @@ from typing import NamedTuple
 import aiohttp
 from aiohttp import web
 
-from ariacluster_node.api.client_limits import ConnectionLimiter, Listener, running_server
+from ariacluster_node.api.server.client_limits import ConnectionLimiter, Listener, running_server
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.peers.mutual_tls import PeerTls
 from tests.support.fakes.site import identity_of

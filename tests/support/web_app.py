@@ -17,8 +17,7 @@ from typing import NamedTuple
 from ariacluster.client import local_nodes
 from ariacluster.client.address import configured_token
 from ariacluster.protocol.allowed_networks import Admission
-from ariacluster_node.api import client_limits
-from ariacluster_node.api.server import webapp_proxy
+from ariacluster_node.api.server import client_limits, webapp_proxy
 from ariacluster_node.system.lifecycle import raise_file_limit
 from ariacluster_ui.main import Options, run
 

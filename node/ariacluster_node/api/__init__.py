@@ -4,5 +4,5 @@ Entry point: `app.py`. A handler is declared together with its description, from
 
 Invariants:
 - Handlers parse, call a service and respond. They know only the interfaces of Raft, aria2 and the disk.
-- No client can take all connections, memory or threads (`client_limits.py`).
+- No client can take all connections, memory or threads (`server/client_limits.py`).
 """

@@ -13,7 +13,6 @@ from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import (
     aria2_client_setup,
     authorization,
-    client_limits,
     cluster,
     groups,
     health,
@@ -30,6 +29,7 @@ from ariacluster_node.api.request_guard import GUARD, RequestGuard
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response, share_error_page
 from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
 from ariacluster_node.state.replica_mode import Mode
 from ariacluster_node.system.concurrency import thread_slot

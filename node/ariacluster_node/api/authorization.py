@@ -6,9 +6,9 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.client_limits import abort_connection, set_authorized
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import scope_of
+from ariacluster_node.api.server.client_limits import abort_connection, set_authorized
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.lock.authentication import MEMBER, OWNER, Principal
 from ariacluster_node.peers.access import Lock, accepts

@@ -10,10 +10,10 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, NotReady, Overloaded
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
-from ariacluster_node.api import client_limits
-from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.request_parsing import check_query, int_param, split_commas
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
+from ariacluster_node.api.server import client_limits
+from ariacluster_node.api.server.client_limits import abort_connection
 from ariacluster_node.api.services import read_services
 from ariacluster_node.events.subscriptions import EventHub, Subscription
 

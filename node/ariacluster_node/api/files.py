@@ -22,9 +22,7 @@ from ariacluster.protocol.browser_headers import (
     full_task_id,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import end_with_lock
-from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body, split_commas
 from ariacluster_node.api.responses import json_response, read_response
@@ -37,6 +35,8 @@ from ariacluster_node.api.route_declarations import (
     Routes,
     integer,
 )
+from ariacluster_node.api.server import client_limits
+from ariacluster_node.api.server.client_limits import abort_connection
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.files.share_links import ShareLinks, node_for_link
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name

@@ -10,11 +10,11 @@ from ariacluster.domain.errors import Conflict, Duplicate, ListingFailed, NotAFo
 from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, HubResource, SyncRequest
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import has_owner_header
 from ariacluster_node.api.request_parsing import check_query, parse_batch, parse_body
 from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import TEXT, Parameter, Routes
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.api.tasks import MAX_BATCH_BYTES
 from ariacluster_node.groups.add_and_sync import Groups

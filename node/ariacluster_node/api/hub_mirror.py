@@ -19,11 +19,11 @@ from ariacluster.domain.listing import Entry
 from ariacluster.messages import to_text
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import file_headers
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.files import file_response, requested_range
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.api.responses import json_response
 from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import read_services
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import Commit, oid_of

@@ -13,10 +13,10 @@ from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput,
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster_node.api.client_limits import abort_connection, member_of, messages, uses_peer_tls
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.server.client_limits import abort_connection, member_of, messages, uses_peer_tls
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef

@@ -16,8 +16,8 @@ from ariacluster.domain.errors import (
     UnsupportedMediaType,
 )
 from ariacluster.messages import message
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.route_declarations import Parameter
+from ariacluster_node.api.server import client_limits
 
 T = TypeVar("T")
 

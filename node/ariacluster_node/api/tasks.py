@@ -26,7 +26,6 @@ from ariacluster.protocol.requests import (
     TaskPatch,
     TrustRequest,
 )
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import has_owner_header, principal_of
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import (
@@ -54,6 +53,7 @@ from ariacluster_node.api.route_declarations import (
     integer,
     needs,
 )
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.system.concurrency import finish
 from ariacluster_node.tasks.bulk_actions import refuse_blank_filter

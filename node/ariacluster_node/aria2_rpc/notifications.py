@@ -12,7 +12,7 @@ from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.protocol.host_check import same_origin
-from ariacluster_node.api.client_limits import abort_connection, is_authorized
+from ariacluster_node.api.server.client_limits import abort_connection, is_authorized
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.json_rpc import notification
 from ariacluster_node.aria2_rpc.task_lists import RUNNING, aria2_status

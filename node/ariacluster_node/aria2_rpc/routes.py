@@ -14,10 +14,10 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.task_spec import MAX_TEXT
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.authorization import act_as, end_with_lock, principal_of
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.aria2_rpc.bounded_response import Response, Syntax

@@ -14,8 +14,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from ariacluster.protocol.allowed_networks import Admission
-from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.server import webapp_process, webapp_proxy
+from ariacluster_node.api.server.client_limits import running_server
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.integration.files.steps import edit
 from tests.support import locked, ports

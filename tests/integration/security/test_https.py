@@ -19,7 +19,7 @@ import pytest_asyncio
 
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster_node.api.client_limits import MAX_SILENT_CONNECTIONS
+from ariacluster_node.api.server.client_limits import MAX_SILENT_CONNECTIONS
 from tests.support import locked, ports, processes
 from tests.support.cli import ariacluster
 from tests.support.documentation.commands import blocks_of

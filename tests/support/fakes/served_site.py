@@ -15,8 +15,8 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FailureKind, FileEntry, Result
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.task_resources import TaskResource
-from ariacluster_node.api import client_limits
 from ariacluster_node.api.responses import error_response
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
 from tests.support.resources import task_id

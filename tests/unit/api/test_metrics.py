@@ -11,8 +11,8 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster_node.api import metrics
-from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.metrics import Counters
+from ariacluster_node.api.server.client_limits import running_server
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks

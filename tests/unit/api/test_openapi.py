@@ -12,8 +12,8 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.error_documents import Problem
-from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.openapi import document, operations
+from ariacluster_node.api.server.client_limits import running_server
 from tests.support.fakes.site import FakeSite
 
 NOT_FOR_PEOPLE = "/peers/"

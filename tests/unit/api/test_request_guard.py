@@ -10,9 +10,10 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.protocol import host_check
-from ariacluster_node.api import client_limits, request_parsing
-from ariacluster_node.api.client_limits import ConnectionLimiter, running_server
+from ariacluster_node.api import request_parsing
 from ariacluster_node.api.request_guard import RequestGuard
+from ariacluster_node.api.server import client_limits
+from ariacluster_node.api.server.client_limits import ConnectionLimiter, running_server
 from ariacluster_node.state.commands import Register
 from tests.support.fakes.site import FakeSite, until
 

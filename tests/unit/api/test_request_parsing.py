@@ -9,9 +9,9 @@ from aiohttp.test_utils import make_mocked_request
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
 from ariacluster.protocol.address_quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.api.client_limits import ANONYMOUS_BODIES
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import error_response, json_response
+from ariacluster_node.api.server.client_limits import ANONYMOUS_BODIES
 
 
 async def read(body: bytes, content_type: str = "application/json", shape: type = TaskCreate) -> object:

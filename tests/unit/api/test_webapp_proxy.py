@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from ariacluster.protocol.allowed_networks import Admission
-from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.server import webapp_proxy
+from ariacluster_node.api.server.client_limits import running_server
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
-from ariacluster_node.api import client_limits
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.aria2_rpc import bounded_response, secret
 from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError
 from ariacluster_node.cluster.data_folder import DataFolder

@@ -11,7 +11,7 @@ import pytest
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster_node.api import client_limits
+from ariacluster_node.api.server import client_limits
 from ariacluster_node.state.commands import ImportCluster
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.unit.api.test_cluster import STRANGER

@@ -14,7 +14,7 @@ from ariacluster.protocol import events, routes
 from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import TaskResource
-from ariacluster_node.api.client_limits import MAX_CONCURRENT_BATCHES
+from ariacluster_node.api.server.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, LatestTasks, Store
 from tests.support.fakes.site import FakeSite

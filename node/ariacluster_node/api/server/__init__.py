@@ -1,4 +1,4 @@
-"""The parts of the node's HTTP server that are not the API: TLS, and the web app's port.
+"""The parts of the node's HTTP server that are not the API: limits for clients, TLS, and the web app's port.
 
 Entry point: `webapp_proxy.py`, which forwards to the child of `webapp_process.py`. `https.py` has the certificate.
 

@@ -19,7 +19,7 @@ from ariacluster.messages import LANGUAGE_COOKIE, choose_language, message, to_t
 from ariacluster.protocol.allowed_networks import Admission, is_this_machine
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster.protocol.routes import SERVER_NAME
-from ariacluster_node.api import client_limits
+from ariacluster_node.api.server import client_limits
 
 log = structlog.get_logger()
 
