@@ -11,7 +11,8 @@ import typer.main
 from typer.core import TyperGroup
 
 from ariacluster.cli.aliases import expand
-from ariacluster.cli.command_groups import (
+from ariacluster.cli.safe_text import use_ascii_fallbacks
+from ariacluster.cli.typer_setup import (
     COMPLETION_VARIABLE,
     DebugOption,
     GroupWithSuggestions,
@@ -22,7 +23,6 @@ from ariacluster.cli.command_groups import (
     group_callback,
     program,
 )
-from ariacluster.cli.safe_text import use_ascii_fallbacks
 
 EXAMPLES = [
     "ariacluster up                                     # start a node",
@@ -53,19 +53,19 @@ SECTIONS = {
         "show": Entry("ls_show_watch", "Show the details of downloads, and where their files are."),
         "watch": Entry("ls_show_watch", "Show the progress of downloads until they finish."),
         "get": Entry("get_share", "Save the files of downloads on this machine."),
-        "pause": Entry("actions", "Pause downloads."),
-        "resume": Entry("actions", "Resume paused downloads."),
-        "retry": Entry("actions", "Try failed or canceled downloads again."),
-        "cancel": Entry("actions", "Stop downloads and delete their partial files."),
-        "edit": Entry("actions", "Change the options of downloads."),
-        "rm": Entry("actions", "Remove downloads from the list, or also delete their files."),
+        "pause": Entry("change_tasks", "Pause downloads."),
+        "resume": Entry("change_tasks", "Resume paused downloads."),
+        "retry": Entry("change_tasks", "Try failed or canceled downloads again."),
+        "cancel": Entry("change_tasks", "Stop downloads and delete their partial files."),
+        "edit": Entry("change_tasks", "Change the options of downloads."),
+        "rm": Entry("change_tasks", "Remove downloads from the list, or also delete their files."),
         "sync": Entry("sync", "Download what is new in folders and models."),
-        "move": Entry("actions", "Move downloads to another node."),
-        "copy": Entry("actions", "Copy finished downloads to another node."),
+        "move": Entry("change_tasks", "Move downloads to another node."),
+        "copy": Entry("change_tasks", "Copy finished downloads to another node."),
         "share": Entry("get_share", "Create a link to a download, for a phone or another person."),
         "verify": Entry("verify", "Check that finished files are intact."),
-        "relink": Entry("actions", "Give a download a new link."),
-        "login": Entry("actions", "Give failed downloads a password, token or cookie."),
+        "relink": Entry("change_tasks", "Give a download a new link."),
+        "login": Entry("change_tasks", "Give failed downloads a password, token or cookie."),
     },
     "Nodes and cluster": {
         "up": Entry("up_doctor", "Start a node on this machine."),
@@ -78,7 +78,7 @@ SECTIONS = {
         "settings": Entry("settings", "Show or change settings, such as the speed limit."),
         "cluster": Entry("cluster", "Set a password, invite a node, or recover the cluster."),
         "token": Entry("token", "Create and revoke the tokens of a locked cluster."),
-        "service": Entry("service", "Start a node at boot, with systemd."),
+        "service": Entry("systemd_service", "Start a node at boot, with systemd."),
     },
 }
 """All commands, by their section in the help."""

@@ -14,7 +14,6 @@ from rich.live import Live
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.command_groups import Invocation
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import elide, plain, truncate
@@ -30,6 +29,7 @@ from ariacluster.cli.tables_and_bars import (
 from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
+from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE

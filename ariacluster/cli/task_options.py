@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ariacluster import units
-from ariacluster.cli.command_groups import FILTER_SECTION
 from ariacluster.cli.completion import complete_nodes, complete_tags
+from ariacluster.cli.typer_setup import FILTER_SECTION
 from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, TaskState
 from ariacluster.domain.task_spec import Copies
 from ariacluster.protocol.requests import TaskFilter, TaskPatch

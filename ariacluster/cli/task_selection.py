@@ -10,7 +10,6 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 import typer
 from msgspec.structs import replace
 
-from ariacluster.cli.command_groups import Invocation, Work
 from ariacluster.cli.completion import complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
@@ -24,6 +23,7 @@ from ariacluster.cli.task_options import (
     describe_filter,
     filter_of,
 )
+from ariacluster.cli.typer_setup import Invocation, Work
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NoQuorum, TaskNotFound
 from ariacluster.domain.task import ATTENTION, FINAL, UNFINISHED_STATES, TaskState

@@ -10,8 +10,8 @@ import typer
 
 import ariacluster_node.system.aiohttp_preload  # noqa: F401
 from ariacluster import node_settings
-from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, CommandWithSections, program
 from ariacluster.cli.node_options import ConfigOption, given_settings, with_node_options
+from ariacluster.cli.typer_setup import PROGRAM_NAME_VARIABLE, CommandWithSections, program
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import Settings

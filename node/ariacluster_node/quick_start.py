@@ -8,11 +8,11 @@ import sys
 from collections.abc import Sequence
 from typing import NoReturn
 
-from ariacluster.cli.command_groups import LazyCommand
 from ariacluster.cli.command_runner import SIGNALS
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.temporary_node import NodeEnded, own_command, stopped_afterwards, with_temporary_node
+from ariacluster.cli.typer_setup import LazyCommand
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
 from ariacluster.client.local_nodes import RunningNode

@@ -17,7 +17,6 @@ import typer
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from ariacluster import units
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.add_again import OutOfReach, file_for, folder_for, offer_new_download
 from ariacluster.cli.commands.add_folders import GroupAdder
 from ariacluster.cli.commands.add_models import HubLinks
@@ -42,6 +41,7 @@ from ariacluster.cli.task_options import (
     parse_start_time,
 )
 from ariacluster.cli.task_view import locations
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput

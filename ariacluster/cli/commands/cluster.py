@@ -5,10 +5,10 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import cluster_lock
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.protocol.cluster_resources import ClusterResource
 
 

@@ -7,10 +7,10 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.domain.errors import Conflict, InvalidInput, Unauthorized
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.lock import AccessChangeResource, LockPlanResource, check_new_password

@@ -18,11 +18,11 @@ from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_selection import Selection, for_each, has_files, print_json, select, with_selection
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, portable_paths

@@ -11,13 +11,13 @@ import typer
 from rich.text import Text
 
 from ariacluster import node_settings
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.command_runner import connect
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.node_options import ConfigOption, as_arguments, given_settings, with_node_options
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.temporary_node import NodeEnded, own_command, with_temporary_node
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import LOCAL, configured_url, is_node
 from ariacluster.client.local_nodes import RunningNode

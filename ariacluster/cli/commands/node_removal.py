@@ -6,12 +6,12 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli import prompt
-from ariacluster.cli.command_groups import Invocation
 from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.task_options import node_on_this_machine
 from ariacluster.cli.task_watch import nodes_named
+from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound
 from ariacluster.domain.member import STAY

@@ -8,10 +8,10 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.cli.task_options import node_on_this_machine
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy, setting_text
 from ariacluster.domain.task_spec import HERE
 from ariacluster.protocol.cluster_resources import NodeResource

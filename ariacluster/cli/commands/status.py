@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.cluster_view import overview, status_document
-from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.typer_setup import Invocation, command
 
 
 def add_to(app: typer.Typer) -> None:

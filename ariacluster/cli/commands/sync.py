@@ -6,7 +6,6 @@ import typer
 from msgspec.structs import replace
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.group_view import change_lines, listing_spinner, note_odd_entries
 from ariacluster.cli.output import Output
@@ -15,6 +14,7 @@ from ariacluster.cli.prompt import YesOption
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import ExcludeOption, ReplaceOption, WatchOption
 from ariacluster.cli.task_selection import Selection, for_each, print_json, select, with_selection
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NotEnoughSpace
 from ariacluster.protocol.groups import GroupResult, SyncRequest

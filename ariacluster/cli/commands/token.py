@@ -5,11 +5,11 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.cluster_lock import show_change
 from ariacluster.cli.completion import complete_tokens
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Column, table
+from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.client.address import TOKEN_VARIABLE
 
 

@@ -15,9 +15,9 @@ import msgspec
 import typer
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client import local_nodes
 from ariacluster.client.address import configured_token, locate
 from ariacluster.client.client import NodeClient

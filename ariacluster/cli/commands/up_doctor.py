@@ -7,9 +7,9 @@ from typing import Any, NoReturn
 import typer
 from typer.core import TyperCommand
 
-from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, CommandWithSections, example_text, invocation_of
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.node_options import ConfigOption, with_node_options
+from ariacluster.cli.typer_setup import PROGRAM_NAME_VARIABLE, CommandWithSections, example_text, invocation_of
 from ariacluster.domain.errors import StartFailed
 from ariacluster.installed_programs import NODE_PACKAGE, NODE_PROGRAM, find_program, node_module_command
 

@@ -9,7 +9,6 @@ import typer
 from rich.live import Live
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
@@ -17,6 +16,7 @@ from ariacluster.cli.tables_and_bars import bar
 from ariacluster.cli.task_selection import Selection, select, with_selection
 from ariacluster.cli.task_view import obstacles
 from ariacluster.cli.task_watch import Watch, follow
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import MAX_IDS, NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState

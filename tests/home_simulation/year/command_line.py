@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from ariacluster.cli import command_runner, main
-from ariacluster.cli.command_groups import Invocation
 from ariacluster.cli.output import Output, exit_code
+from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import ConnectFailed, Transport
 from ariacluster.domain.errors import AriaClusterError, Unavailable

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from ariacluster.cli.command_groups import FILTER_SECTION
 from ariacluster.cli.main import build
+from ariacluster.cli.typer_setup import FILTER_SECTION
 
 HEAD = """# Command line
 

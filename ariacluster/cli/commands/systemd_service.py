@@ -15,8 +15,8 @@ from typing import Annotated, Any, NamedTuple
 import typer
 
 from ariacluster import node_settings
-from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.node_options import SECTIONS, as_arguments, given_settings, with_node_options
+from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.domain.errors import ConfigError, StartFailed
 from ariacluster.installed_programs import find_program
 from ariacluster.node_settings import PATHS, Settings

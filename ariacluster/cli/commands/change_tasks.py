@@ -9,7 +9,6 @@ import typer
 from msgspec.structs import replace
 from rich.text import Text
 
-from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
@@ -41,6 +40,7 @@ from ariacluster.cli.task_selection import (
     select,
     with_selection,
 )
+from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition
 from ariacluster.domain.task import ATTENTION, TRANSITIONS, TaskState
