@@ -27,9 +27,9 @@ from ariacluster.cli.tables_and_bars import (
     task_state,
 )
 from ariacluster.cli.task_options import describe_filter
-from ariacluster.cli.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.cli.typer_setup import Invocation
+from ariacluster.cli.views.task_view import kept_notes, known_size, locations, next_steps, obstacles, reason_text, title
 from ariacluster.client.client import NodeClient
 from ariacluster.messages import to_text
 from ariacluster.node_settings import TEMPORARY_NODE

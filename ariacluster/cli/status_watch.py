@@ -10,7 +10,12 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.cluster_view import (
+from ariacluster.cli.fullscreen import QUIT_HINT, show
+from ariacluster.cli.output import Output
+from ariacluster.cli.progress_view import progress_rows
+from ariacluster.cli.safe_text import elide, plain, truncate
+from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
+from ariacluster.cli.views.cluster_view import (
     cluster_problem_lines,
     drain_lines,
     header_lines,
@@ -18,12 +23,7 @@ from ariacluster.cli.cluster_view import (
     status_line,
     task_count_lines,
 )
-from ariacluster.cli.event_view import event_line
-from ariacluster.cli.fullscreen import QUIT_HINT, show
-from ariacluster.cli.output import Output
-from ariacluster.cli.progress_view import progress_rows
-from ariacluster.cli.safe_text import elide, plain, truncate
-from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
+from ariacluster.cli.views.event_view import event_line
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream, check_refusal
 from ariacluster.messages import to_text

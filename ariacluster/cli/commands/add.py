@@ -40,8 +40,8 @@ from ariacluster.cli.task_options import (
     parse_pairs,
     parse_start_time,
 )
-from ariacluster.cli.task_view import locations
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.task_view import locations
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput

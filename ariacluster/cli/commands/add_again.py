@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import can_ask, confirm
-from ariacluster.cli.task_view import list_names
+from ariacluster.cli.views.task_view import list_names
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import Duplicate
 from ariacluster.protocol.groups import GroupCreate

@@ -10,11 +10,17 @@ from msgspec.structs import replace
 from ariacluster.cli.commands.add_again import OutOfReach
 from ariacluster.cli.commands.add_models import HubLinks, read_saved_token
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, describe_files, listing_spinner, note_odd_entries, preview_lines
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import can_ask, confirm
 from ariacluster.cli.task_options import ARGUMENTS
+from ariacluster.cli.views.group_view import (
+    change_lines,
+    describe_files,
+    listing_spinner,
+    note_odd_entries,
+    preview_lines,
+)
 from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links

@@ -6,10 +6,10 @@ from typing import Annotated, NamedTuple
 import typer
 
 from ariacluster.cli.completion import complete_nodes, complete_tasks
-from ariacluster.cli.event_view import event_lines
 from ariacluster.cli.output import Output
 from ariacluster.cli.task_selection import find_task
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.event_view import event_lines
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text

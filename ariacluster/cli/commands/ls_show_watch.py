@@ -9,14 +9,14 @@ import typer
 from msgspec.structs import replace
 from rich.text import Text
 
-from ariacluster.cli.group_view import file_lines
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import watch_matching, watch_tasks
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
 from ariacluster.cli.task_selection import Selection, first_tasks, for_each, print_json, select, with_selection
-from ariacluster.cli.task_view import task_details, task_table
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.group_view import file_lines
+from ariacluster.cli.views.task_view import task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import routes

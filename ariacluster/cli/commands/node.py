@@ -9,13 +9,13 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.cli.commands import node_removal
 from ariacluster.cli.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
 from ariacluster.cli.typer_setup import Invocation, command, group
+from ariacluster.cli.views.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import NodePatch

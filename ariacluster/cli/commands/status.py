@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from ariacluster.cli.cluster_view import overview, status_document
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.cluster_view import overview, status_document
 
 
 def add_to(app: typer.Typer) -> None:

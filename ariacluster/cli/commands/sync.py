@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.group_view import change_lines, listing_spinner, note_odd_entries
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import watch_tasks
 from ariacluster.cli.prompt import YesOption
@@ -15,6 +14,7 @@ from ariacluster.cli.safe_text import plain
 from ariacluster.cli.task_options import ExcludeOption, ReplaceOption, WatchOption
 from ariacluster.cli.task_selection import Selection, for_each, print_json, select, with_selection
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.group_view import change_lines, listing_spinner, note_odd_entries
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NotEnoughSpace
 from ariacluster.protocol.groups import GroupResult, SyncRequest

@@ -14,9 +14,9 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import bar
 from ariacluster.cli.task_selection import Selection, select, with_selection
-from ariacluster.cli.task_view import obstacles
 from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.cli.typer_setup import Invocation, command
+from ariacluster.cli.views.task_view import obstacles
 from ariacluster.client.client import MAX_IDS, NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import CopyState

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli.cluster_view import StatusDocument
+from ariacluster.cli.views.cluster_view import StatusDocument
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
 from ariacluster.domain.member import NodeLimits

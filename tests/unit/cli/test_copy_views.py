@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.cli.commands.verify import Verification, report_lines
-from ariacluster.cli.task_view import locations, task_details, task_table
+from ariacluster.cli.views.task_view import locations, task_details, task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.cluster_resources import NamedId
 from ariacluster.protocol.task_resources import FileResource, LocationResource, TaskResource, TransferResource

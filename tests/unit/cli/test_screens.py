@@ -14,7 +14,7 @@ import pytest
 
 from ariacluster.cli.status_watch import DashboardState, draw, load_dashboard, tree
 from ariacluster.cli.tables_and_bars import sparkline
-from ariacluster.cli.task_view import SHADES, piece_map
+from ariacluster.cli.views.task_view import SHADES, piece_map
 from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected
 from ariacluster.protocol.cluster_resources import NamedId

@@ -8,10 +8,10 @@ from datetime import datetime
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.group_view import skipped_lines
 from ariacluster.cli.output import PIPE_WIDTH
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
+from ariacluster.cli.views.group_view import skipped_lines
 from ariacluster.domain.task import CopyState, Trouble
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
 from ariacluster.messages import message, to_text
