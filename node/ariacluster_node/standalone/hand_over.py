@@ -46,8 +46,9 @@ from ariacluster_node.state.file_locations import (
     short_hash,
     target_folders,
 )
-from ariacluster_node.state.handlers.file_handlers import files_hash, without_files
+from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import from_stranger, paused_for_review, recency, task_hash
+from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import apply
 
 PAUSED, CANCELED = TaskState.PAUSED, TaskState.CANCELED

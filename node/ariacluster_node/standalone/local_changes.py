@@ -55,9 +55,10 @@ from ariacluster_node.state.file_locations import (
     is_delivered,
     is_wanted_in,
 )
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, without_files
+from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES
 from ariacluster_node.state.history import History
 from ariacluster_node.state.queue import PendingQueue
+from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import ApplyResult, apply
 
 STOPPED = (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED)

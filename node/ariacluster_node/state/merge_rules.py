@@ -23,7 +23,7 @@ from ariacluster_node.state.commands import (
     RecordMerge,
 )
 from ariacluster_node.state.file_locations import folders_with_files, short_hash
-from ariacluster_node.state.handlers.file_handlers import without_files
+from ariacluster_node.state.redownload import without_files
 
 _REVIEW_REASON = "auth.paused_for_review"
 

@@ -64,6 +64,7 @@ from ariacluster_node.state.file_locations import (
     target_folders,
 )
 from ariacluster_node.state.handlers import failure_handlers
+from ariacluster_node.state.redownload import without_files
 
 MAX_SOURCES = 8
 """Tasks with the same link that are considered as a source. There may be thousands."""
@@ -153,19 +154,6 @@ def needs_download(task: Task, folders: Folders) -> bool:
     """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
     is_stuck = task.state is TaskState.DELIVERING or (task.listing is not None and is_awaited(task, folders))
     return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
-
-
-def without_files(state: ClusterState, task: Task, at: int) -> Task:
-    """Return the task without its files, ready to download them again. It keeps the moves and copies that a user has
-    asked for, and loses its pin to a node that is gone."""
-    can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
-    spec = task.spec if can_run else replace(task.spec, node=None)
-    if task.listing:
-        return keepers.reopened(replace(task, spec=spec), folders_of(state.members), at)
-    asked = (copy for copy in task.copies if copy.job is CopyJob.USER)
-    jobs = tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
-    task = replace(task, seeding=Seeding.NONE, uploaded=0, seeded_s=0)
-    return replace(task, spec=spec, result=None, copies=jobs, delivery_due=False, source="", validator="")
 
 
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:

@@ -66,6 +66,7 @@ from ariacluster_node.state.handlers import failure_handlers, file_handlers
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
+from ariacluster_node.state.redownload import without_files
 
 MAX_TASKS = 250_000
 """Limit of tasks, because every node keeps all of them in memory: about 2 KB each."""
@@ -336,9 +337,7 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
     if task.listing and _lacks_files(task, folders_of(state.members)):
         return _run_again(state, task, at)
     if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
-        return state.transition(
-            file_handlers.without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec)
-        )
+        return state.transition(without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec))
     if task.result is not None:
         return file_handlers.retry_copies(state, task, at)
     return state.transition(task, "retry", at, **_reset_attempts(task, task.spec)) or _forget_outages(state, task)
@@ -427,7 +426,7 @@ def _lacks_files(group: Task, folders: Folders) -> bool:
 
 def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
     fields = _reset_attempts(group, group.spec) | {"not_before": _not_before(group.spec.not_before, at)}
-    reopened = file_handlers.without_files(state, group, at)
+    reopened = without_files(state, group, at)
     return state.transition(reopened, "sync", at, **fields) or _forget_outages(state, group)
 
 
