@@ -53,8 +53,8 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
-from ariacluster_node.files.folder_reconciler import CopyKeeper
-from ariacluster_node.files.leader_loop import CopyScheduler
+from ariacluster_node.files.folder_reconciler import FolderReconciler
+from ariacluster_node.files.leader_loop import CopyLeaderLoop
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
@@ -71,7 +71,7 @@ from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.lock.lock_and_login import LockService
-from ariacluster_node.models.hf_cache_reconciler import CacheKeeper
+from ariacluster_node.models.hf_cache_reconciler import HfCacheReconciler
 from ariacluster_node.models.hub_catalog import HubCatalog
 from ariacluster_node.models.known_models import KnownModels
 from ariacluster_node.models.mirror import Mirror
@@ -196,7 +196,7 @@ class Wiring:
             self.counters.run,
             incidents.run,
             arrivals.run,
-            self.cache_keeper.run,
+            self.hf_cache_reconciler.run,
             self.home_networks.run,
             self.attention.run,
             self.hub_catalog.run,
@@ -209,7 +209,7 @@ class Wiring:
             self.local_node.run,
             self.voter_changes.run,
             self.task_scheduler.run,
-            self.copy_scheduler.run,
+            self.copy_leader_loop.run,
             self.lost_node_monitor.run,
             self.node_removal.run,
             self.status_reporter.run,
@@ -220,7 +220,7 @@ class Wiring:
         ]
         if self.settings.password:
             services.append(self._keep_locked)
-        return [*services, self.worker.run, self.group_downloads.run, self.copy_keeper.run]
+        return [*services, self.worker.run, self.group_downloads.run, self.folder_reconciler.run]
 
     async def _keep_locked(self) -> None:
         await self.services.lock.keep_locked(self.settings.password)
@@ -268,7 +268,7 @@ class Wiring:
             transfers=IncomingTransfers(replica, storage, adapters.peer_client, self.bandwidth, errors, on_end=wake),
             errors=errors,
             wake=wake,
-            on_staging_deleted=self.copy_keeper.on_staging_deleted,
+            on_staging_deleted=self.folder_reconciler.on_staging_deleted,
         )
         return Worker(
             context,
@@ -368,14 +368,14 @@ class Wiring:
             replica, self.node_status, adapters.network, self.credentials, self.usage, clock, self.me
         )
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
-        self.copy_scheduler = CopyScheduler(replica, self.node_status, clock)
+        self.copy_leader_loop = CopyLeaderLoop(replica, self.node_status, clock)
         self.bandwidth = Bandwidth()
         self.listings = Listings(self.documents)
         adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
-        self.cache_keeper = CacheKeeper(
+        self.hf_cache_reconciler = HfCacheReconciler(
             settings, replica, adapters.stored_files, self.listings, self.hub_choice.default_hub
         )
-        self.copy_keeper = CopyKeeper(
+        self.folder_reconciler = FolderReconciler(
             replica,
             adapters.stored_files,
             adapters.peer_client,
@@ -383,10 +383,14 @@ class Wiring:
             clock,
             settings.node_timeout,
             self.listings.page,
-            self.cache_keeper.before_report,
+            self.hf_cache_reconciler.before_report,
         )
         self.group_downloads = GroupDownloads(
-            adapters.downloader, adapters.small_files, adapters.storage, self.copy_keeper.work.context, self.listings
+            adapters.downloader,
+            adapters.small_files,
+            adapters.storage,
+            self.folder_reconciler.fetcher.context,
+            self.listings,
         )
         self.speed_shares = SpeedShares(replica, self.node_status, clock)
         self.upload_shares = UploadShares(replica, self.node_status, clock)
@@ -400,12 +404,12 @@ class Wiring:
             adapters.create_machine(settings.download_folder),
             adapters.peer_client,
             clock,
-            self.copy_keeper,
+            self.folder_reconciler,
             self.bandwidth,
             self.relay_server,
             self.usage,
             self.reserve,
-            lambda: self.cache_keeper.problem,
+            lambda: self.hf_cache_reconciler.problem,
             self.speed_shares,
             self.upload_shares,
         )
@@ -428,7 +432,7 @@ class Wiring:
             self.home_networks,
             self.bootstrap,
             clock,
-            lambda: [*setting_problems(replica.state), *self.copy_scheduler.problems()],
+            lambda: [*setting_problems(replica.state), *self.copy_leader_loop.problems()],
             attention.counts,
         )
         self.node_removal = NodeRemoval(replica, node_status, node_actions, self.cluster_status, clock)
@@ -440,7 +444,7 @@ class Wiring:
             self.node_status,
             self.group_downloads,
             adapters.stored_files,
-            self.copy_keeper,
+            self.folder_reconciler,
             peer_client,
         )
         self.submissions = Submissions(
@@ -524,11 +528,11 @@ class Wiring:
         )
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
         sources = {
-            **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.copy_keeper.source),
+            **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.folder_reconciler.source),
             FilesKind.RUNNING: self.task_files.running_source,
             FilesKind.PARTIAL: self.handoff_source.source,
         }
-        self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.copy_keeper.pass_on)
+        self.transfer_server = TransferServer(replica, self.bandwidth, sources, self.folder_reconciler.pass_on)
 
     def _create_mirror(self, localhost_links: LocalhostLinks | None) -> None:
         """Create the services that answer the clients of Hugging Face."""

@@ -78,9 +78,9 @@ async def peer(request: pytest.FixtureRequest) -> AsyncIterator[Peer]:
     data = await source.disk.open(A, discard_existing=True)
     for name, content in FILES.items():
         (data / name).write_bytes(content)
-    sources = dict.fromkeys((FilesKind.STORED, FilesKind.PROVEN), source.copy_keeper.source)
+    sources = dict.fromkeys((FilesKind.STORED, FilesKind.PROVEN), source.folder_reconciler.source)
     sources[FilesKind.PARTIAL] = HandoffSource(source.replica, source.disk, peer.busy.__contains__).source
-    source.transfer_server = TransferServer(source.replica, source.bandwidth, sources, source.copy_keeper.pass_on)
+    source.transfer_server = TransferServer(source.replica, source.bandwidth, sources, source.folder_reconciler.pass_on)
     if request.param == "fake":
         yield peer
         return

@@ -173,12 +173,12 @@ class Node(Wiring):
         await self.consensus.start()
         services: tuple[Any, ...] = (
             self.task_scheduler,
-            self.copy_scheduler,
+            self.copy_leader_loop,
             self.lost_node_monitor,
             self.status_reporter,
             self.worker,
         )
-        services += (self.copy_keeper, self.group_downloads, self.documents)
+        services += (self.folder_reconciler, self.group_downloads, self.documents)
         for service in (*(one.run for one in services), self.local_node.register):
             self.process.spawn(keep_running(service))
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from ariacluster_node.files.copy_placement import plan
-from ariacluster_node.files.fetch_and_verify import CopyWork
-from ariacluster_node.files.folder_reconciler import CopyKeeper
+from ariacluster_node.files.fetch_and_verify import CopyFetcher
+from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage import safe_paths
@@ -39,7 +39,7 @@ class Mutation(NamedTuple):
 
 MUTATIONS = {
     "proof": Mutation(
-        CopyWork._proof,
+        CopyFetcher._proof,
         "proven = {folder: at for folder, at in arrivals.items() if folder in folders}",
         "proven = dict.fromkeys(folders, time.time())",
         "the last copy was deleted",
@@ -95,7 +95,7 @@ MUTATIONS = {
         seed=2,
     ),
     "scan-after-restart": Mutation(
-        CopyKeeper._scan,
+        FolderReconciler._scan,
         "enumerate(manifests, 1)",
         "()",
         "a file of a deleted task is left|not listed",
@@ -129,7 +129,7 @@ MUTATIONS = {
         file_handlers.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
     ),
     "audit": Mutation(
-        CopyKeeper._audit, "self.notice([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2
+        FolderReconciler._audit, "self.enqueue([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2
     ),
     "doubt": Mutation(
         StoredFiles._unlink,

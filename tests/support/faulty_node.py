@@ -20,7 +20,7 @@ from ariacluster_node import main, node, wiring
 from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement
-from ariacluster_node.files.fetch_and_verify import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
@@ -41,9 +41,9 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "flush": (FinishedDownloads, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_run", lambda _self, manifest, _: manifest.task),
     "transfer": (handoff.HandoffTarget, "fetch", lambda _self, task, _: task.id),
-    "copy": (CopyWork, "fetch", lambda _self, task, _: task.id),
+    "copy": (CopyFetcher, "fetch", lambda _self, task, _: task.id),
     "place": (copy_placement, "plan", lambda task, *_: task.id),
-    "delete": (CopyWork, "delete", lambda _self, task_id, *_: task_id),
+    "delete": (CopyFetcher, "delete", lambda _self, task_id, *_: task_id),
 }
 """Work besides the actions: where it is done, and how to get the task's id from the arguments."""
 

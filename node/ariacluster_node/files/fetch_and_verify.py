@@ -70,7 +70,7 @@ class _Fetched(NamedTuple):
     numbers: set[int] | None
 
 
-class CopyWork:
+class CopyFetcher:
     """Its caller runs one piece of work per task at a time, except for `check` and `prove`. All raise `AriaClusterError`."""
 
     def __init__(
@@ -114,7 +114,7 @@ class CopyWork:
         begun = self._group_copies[task_id].transfer.begun.get(number)
         return begun.transfer if begun else None
 
-    def is_keeper(self, task: Task) -> bool:
+    def is_responsible_for(self, task: Task) -> bool:
         folder = self._folders().get(self._files.folder)
         return folder is not None and folder.node_for(task).id == self._replica.node_id
 
@@ -188,7 +188,7 @@ class CopyWork:
     async def report_error(self, task_id: str, error: str) -> None:
         """Show why the job or the deletion of the task's copy has failed."""
         task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
-        copy = task.copy_in(self._files.folder) if task and self.is_keeper(task) else None
+        copy = task.copy_in(self._files.folder) if task and self.is_responsible_for(task) else None
         if task and copy and (copy.job or copy.surplus) and copy.error != error:
             await self._replica.propose([replace(unchanged_report(task, copy), error=error)])
 
@@ -363,7 +363,7 @@ class CopyWork:
     async def _still_wanted(self, before: Task, fetched: _Fetched, *, is_new: bool) -> Task:
         task, files = self._current(before.id), fetched.listing.files
         copy, result = task.copy_in(self._files.folder), task.result
-        if not (copy and copy.job and result and self.is_keeper(task) and task.spec.dir == before.spec.dir):
+        if not (copy and copy.job and result and self.is_responsible_for(task) and task.spec.dir == before.spec.dir):
             raise NotReady("file_error.outdated")
         is_known = await self._files.from_manifests(lambda manifests: manifests.get(result.manifest) is not None)
         if fetched.manifest_id != result.manifest or is_new == is_known:

@@ -21,7 +21,7 @@ from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import shorten
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.fetch_and_verify import CopyWork
+from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
@@ -100,7 +100,7 @@ class _Pause(NamedTuple):
     seconds: float
 
 
-class CopyKeeper:
+class FolderReconciler:
     """Runs on every node that has a download folder. `undeleted`: why files of removed tasks are still there, by task id."""
 
     def __init__(
@@ -114,7 +114,7 @@ class CopyKeeper:
         read_page: ReadPage,
         before_report: BeforeReport | None = None,
     ) -> None:
-        self.work = CopyWork(replica, files, peers, bandwidth, read_page, before_report)
+        self.fetcher = CopyFetcher(replica, files, peers, bandwidth, read_page, before_report)
         self.undeleted: dict[str, str] = {}
         self._replica = replica
         self._files = files
@@ -165,7 +165,7 @@ class CopyKeeper:
             self._started_at = None
             self._running.clear()
 
-    def notice(self, task_ids: Iterable[str]) -> None:
+    def enqueue(self, task_ids: Iterable[str]) -> None:
         """Have these tasks compared with the folder soon."""
         if self._started_at is not None:
             self._noticed.update(dict.fromkeys(task_ids))
@@ -176,7 +176,7 @@ class CopyKeeper:
         for task_id in task_ids:
             task = self._replica.state.tasks.get(task_id)
             if task is None or task.attempt > 1 or task.listing or task_id in self._restarted or self._has_work(task):
-                self.notice([task_id])
+                self.enqueue([task_id])
             if task is not None and self._replica.is_assigned_here(task):
                 self._restarted.add(task_id)
             else:
@@ -185,14 +185,19 @@ class CopyKeeper:
     async def refresh(self, task: Task, timeout: float | None = REFRESH_S) -> None:
         """Check the task's copy, and let the table know what is wrong with it. After `timeout` seconds, it happens later."""
         copy = task.copy_in(self._files.folder)
-        if task.result and copy and copy.state not in (*INCOMPLETE, CopyState.DROPPING) and self.work.is_keeper(task):
+        if (
+            task.result
+            and copy
+            and copy.state not in (*INCOMPLETE, CopyState.DROPPING)
+            and self.fetcher.is_responsible_for(task)
+        ):
             try:
                 async with asyncio.timeout(timeout):
-                    await self.work.check(task)
+                    await self.fetcher.check(task)
             except (AriaClusterError, TimeoutError):
-                self.notice([task.id])
+                self.enqueue([task.id])
             except asyncio.CancelledError:
-                self.notice([task.id])  # The check goes on, and makes the next one quick.
+                self.enqueue([task.id])  # The check goes on, and makes the next one quick.
                 raise
 
     async def refresh_all(self, task_ids: list[str]) -> None:
@@ -200,7 +205,7 @@ class CopyKeeper:
         faulty: list[str] = []
 
         async def check(task: Task) -> None:
-            if (await self.work.check(task)).faults:
+            if (await self.fetcher.check(task)).faults:
                 faulty.append(task.id)
 
         for start in range(0, len(task_ids), TASKS_PER_STEP):
@@ -218,7 +223,7 @@ class CopyKeeper:
                 if suspects:
                     await run_all(*map(check, suspects))
             except BaseException:
-                self.notice(task.id for task in suspects)  # the check goes on, and makes the next one quick
+                self.enqueue(task.id for task in suspects)  # the check goes on, and makes the next one quick
                 raise
         for task in map(self._replica.state.tasks.get, faulty):
             if task and (copy := task.copy_in(self._files.folder)) and copy.state is CopyState.STORED:
@@ -228,11 +233,11 @@ class CopyKeeper:
         """Return the files of this folder that another node asks for."""
 
         def on_fault() -> None:
-            self.notice([ref.task_id])
+            self.enqueue([ref.task_id])
 
         if ref.kind is FilesKind.PROVEN:
             try:
-                await self.work.prove(ref)
+                await self.fetcher.prove(ref)
             except BaseException:
                 # If the other node has given up waiting, the check goes on here and makes its next proof quick.
                 on_fault()
@@ -243,7 +248,7 @@ class CopyKeeper:
         """Return bytes for the next node of a chain, once they have arrived here. That node decides how long it waits."""
         deadline = loop_time() + MAX_PAUSE_S
         while (task := self._replica.state.tasks.get(ref.task_id)) and loop_time() < deadline:
-            copy, transfer = task.copy_in(self._files.folder), self.work.transfer_of(task.id, number)
+            copy, transfer = task.copy_in(self._files.folder), self.fetcher.transfer_of(task.id, number)
             if task.result and copy and copy.state is CopyState.STORED:
                 return await self._files.read(task.result.manifest, number, offset, length)
             if task.listing and transfer is None:
@@ -275,7 +280,7 @@ class CopyKeeper:
                     self._tombstones.add(before.id)
                 elif before.listing and (copy := before.copy_in(self._files.folder)) and copy.surplus:
                     self._removed_surplus[before.id] = before
-                self.notice([before.id])
+                self.enqueue([before.id])
             elif after and (after.copies or (before and before.copies)):
                 self._on_changed(before or after, after, is_new=before is None)
 
@@ -292,7 +297,7 @@ class CopyKeeper:
         if _situation(before) != _situation(after) or (old and old.error and not (new and new.error)):
             self._pauses.pop(after.id, None)
         if (has_new_files and (after.attempt > 1 or is_new)) or self._has_work(before) or self._has_work(after):
-            self.notice([after.id])
+            self.enqueue([after.id])
         if new is not None:
             self._note_arrivals(before, after)
 
@@ -346,7 +351,7 @@ class CopyKeeper:
                 task = self._replica.state.tasks.get(task_id)
                 copy = task.copy_in(self._files.folder) if task else None
                 if task and task.result and copy and _is_audited(task, copy):
-                    self.notice([task_id])
+                    self.enqueue([task_id])
                     await asyncio.sleep(1 / AUDITED_TASKS_PER_S + task.result.file_count / AUDITED_FILES_PER_S)
                 if count % TASKS_PER_STEP == 0:
                     await asyncio.sleep(0.1)
@@ -402,7 +407,7 @@ class CopyKeeper:
 
     def _lane_of(self, task: Task) -> _Lane:
         copy = task.copy_in(self._files.folder)
-        if copy is None or not (copy.job or copy.verify) or not self.work.is_keeper(task):
+        if copy is None or not (copy.job or copy.verify) or not self.fetcher.is_responsible_for(task):
             return _Lane.CHECK
         if copy.verify and (task.result or task.listing):
             return _Lane.VERIFY
@@ -430,7 +435,7 @@ class CopyKeeper:
                 del waiting[task_id]
                 task = self._replica.state.tasks.get(task_id)
                 if task is None or task_id in self._running or self._lane_of(task) is not lane:
-                    self.notice([task_id])
+                    self.enqueue([task_id])
                 elif not self._is_paused(task_id):
                     work = group.create_task(self._run(task.id, lane))
                     work.add_done_callback(lambda _, task_id=task_id: self._on_done(task_id))  # type: ignore[misc]
@@ -441,7 +446,7 @@ class CopyKeeper:
         running = self._running.pop(task_id, None)
         if task_id in self._again or (running and running.lane is not _Lane.CHECK and running.work.cancelled()):
             self._again.discard(task_id)
-            self.notice([task_id])
+            self.enqueue([task_id])
         self._wake()
 
     async def _run(self, task_id: str, lane: _Lane) -> None:
@@ -453,41 +458,41 @@ class CopyKeeper:
             # These errors say that the cluster or the task is changing, and nothing about the copy.
             if not isinstance(error, NotReady | NoLeader | UnknownOutcome):
                 with suppress(AriaClusterError):
-                    await self.work.report_error(task_id, explain(error))
+                    await self.fetcher.report_error(task_id, explain(error))
         else:
             self._pauses.pop(task_id, None)
 
     async def _reconcile(self, task: Task, lane: _Lane) -> None:
-        copy, is_keeper = task.copy_in(self._files.folder), self.work.is_keeper(task)
+        copy, is_keeper = task.copy_in(self._files.folder), self.fetcher.is_responsible_for(task)
         if task.kept_manifests and (copy is None or copy.state is CopyState.WANTED):
-            await self.work.adopt(task)
+            await self.fetcher.adopt(task)
         if copy and copy.state is CopyState.PARTIAL and lane is _Lane.VERIFY:
-            await self.work.verify_partial(task, copy)
+            await self.fetcher.verify_partial(task, copy)
             return
         if copy and lane in _FETCHING:
-            await self.work.fetch(task, copy)
+            await self.fetcher.fetch(task, copy)
             return
         # The keepers of a canceled group keep their jobs for its next run.
         has_job = copy and copy.job and is_keeper and task.state is not TaskState.CANCELED
         # A running group puts its files together in the same place.
         if not has_job and not (task.listing and self._runs_here(task)):
-            await self.work.discard(task.id)
+            await self.fetcher.discard(task.id)
         if task.result is None:
             return
         known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
         if copy is None and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
-            await self.work.check(task)
+            await self.fetcher.check(task)
         elif copy and is_keeper and copy.state is not CopyState.WANTED:
             if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
-                findings = await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
+                findings = await self.fetcher.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
                 # A surplus copy can only go once this folder has the bytes of each file.
                 if not copy.surplus and any(other.surplus for other in task.copies):
-                    await self.work.fetch_originals(task, findings)
+                    await self.fetcher.fetch_originals(task, findings)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
-                await self.work.drop(task, copy, self._fresh_arrivals(task.id))
+                await self.fetcher.drop(task, copy, self._fresh_arrivals(task.id))
         for manifest_id in known - {task.result.manifest, *task.kept_manifests} if lane is _Lane.CHECK else ():
-            await self.work.drop_other_attempt(task, manifest_id)
+            await self.fetcher.drop_other_attempt(task, manifest_id)
 
     def _is_paused(self, task_id: str) -> bool:
         return task_id in self._pauses and self._pauses[task_id].until > loop_time()
@@ -496,7 +501,7 @@ class CopyKeeper:
         before = self._pauses.get(task_id)
         seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
         self._pauses[task_id] = _Pause(loop_time() + seconds, seconds)
-        asyncio.get_running_loop().call_later(seconds + 0.01, self.notice, [task_id])
+        asyncio.get_running_loop().call_later(seconds + 0.01, self.enqueue, [task_id])
         if not isinstance(error, AriaClusterError):
             log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
         else:
@@ -515,7 +520,7 @@ class CopyKeeper:
             await self._wake_remover.wait(IDLE_INTERVAL_S)
             if not self._removed:  # a disk may have been away when the job of its incoming files ended
                 with suppress(AriaClusterError):
-                    self.notice(await self._files.incoming_tasks())
+                    self.enqueue(await self._files.incoming_tasks())
             while task_ids := list(islice(self._removed, TASKS_PER_STEP)):
                 for task_id in task_ids:
                     del self._removed[task_id]
@@ -557,7 +562,7 @@ class CopyKeeper:
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
             try:
                 if task_id in incoming:
-                    await self.work.discard(task_id)
+                    await self.fetcher.discard(task_id)
                 if manifests and await self._files.is_staged(task_id):
                     continue  # the worker notices it again when it is done
                 if with_data:
@@ -566,13 +571,13 @@ class CopyKeeper:
                         self._slow_removals.put_nowait(task_id)
                         continue
                     for manifest in manifests:
-                        await self.work.delete(task_id, manifest.id)
+                        await self.fetcher.delete(task_id, manifest.id)
                 elif arrivals := self._fresh_arrivals(task_id):
-                    await self.work.drop_removed(self._arrivals[task_id][0], arrivals)
+                    await self.fetcher.drop_removed(self._arrivals[task_id][0], arrivals)
                 else:
                     staying.add(task_id)
                     if group := self._removed_surplus.pop(task_id, None):
-                        await self.work.drop_removed_group(group)
+                        await self.fetcher.drop_removed_group(group)
                 if with_data is None:
                     done[task_id] = []
                     continue
@@ -588,7 +593,7 @@ class CopyKeeper:
                     shorten(explain(error), MAX_MESSAGE_CHARS),
                 )
                 if is_new:
-                    await self.work.record(Kind.TASK_ERROR, self.undeleted[task_id])
+                    await self.fetcher.record(Kind.TASK_ERROR, self.undeleted[task_id])
         if any(head.has_parts for head in heads):
             await self._files.forget_gone_groups()
         await self._files.from_manifests(

@@ -43,7 +43,7 @@ def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
     return {one.view.member.folder: max(0, one.free) for one in candidates if not one.unavailable_reason}
 
 
-class CopyScheduler:
+class CopyLeaderLoop:
     """Runs on every node to know which tasks lack copies, but acts only on the leader."""
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:

@@ -30,7 +30,7 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.handlers.file_handlers import needs_download
 
 
-class CopyResources:
+class LocationResources:
     """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
 
     def __init__(self, state: ClusterState, candidates: Sequence[Candidate], now: int) -> None:

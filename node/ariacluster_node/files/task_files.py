@@ -18,7 +18,7 @@ from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, fil
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, CopyKeeper
+from ariacluster_node.files.folder_reconciler import TASKS_PER_STEP, FolderReconciler
 from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.files.running_files import RunningFile, RunningGroupFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
@@ -87,7 +87,7 @@ class TaskFiles:
         node_status: NodeStatuses,
         downloader: Downloader,
         stored_files: StoredFiles,
-        keeper: CopyKeeper,
+        reconciler: FolderReconciler,
         peers: PeerClient,
     ) -> None:
         self._replica = replica
@@ -95,7 +95,7 @@ class TaskFiles:
         self._node_status = node_status
         self._downloader = downloader
         self._stored_files = stored_files
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._peers = peers
 
     async def list_files(self, task: Task, *, forwarded: bool) -> TaskFilesResource:
@@ -137,7 +137,7 @@ class TaskFiles:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(timeout):
                     if node == self._replica.node_id:
-                        await self._keeper.refresh(task, timeout=None)
+                        await self._reconciler.refresh(task, timeout=None)
                     else:
                         await self._peers.check_copy(self._address_of(node), task.id)
 
@@ -167,7 +167,7 @@ class TaskFiles:
     async def check_copy(self, task_id: str) -> None:
         """Check the task's copy in this node's folder, and let the table know what is wrong with it."""
         if task := self._replica.state.tasks.get(task_id):
-            await self._keeper.refresh(task, timeout=None)
+            await self._reconciler.refresh(task, timeout=None)
 
     async def refresh_shared(self, folder: str) -> None:
         """Like `refresh`, for the copies that decide whether a folder has the only one: users delete and restore files."""
@@ -196,7 +196,7 @@ class TaskFiles:
         tasks = list(self._replica.state.tasks.values())
         for start in range(0, len(tasks), TASKS_PER_STEP):
             step = tasks[start : start + TASKS_PER_STEP]
-            await self._keeper.refresh_all([task.id for task in step if is_in_doubt(task)])
+            await self._reconciler.refresh_all([task.id for task in step if is_in_doubt(task)])
             await asyncio.sleep(0)
 
     def nodes_to_ask(self, task: Task, *, forwarded: bool) -> list[str]:
@@ -258,7 +258,7 @@ class TaskFiles:
             if task.listing:
                 etag = f'"{task.id}-{stored.entry.changed_at}-{stored.entry.attempt}"'
             if not stored.matches_fingerprint:
-                self._keeper.notice([task.id])
+                self._reconciler.enqueue([task.id])
             return FileContent(
                 stored.entry.path.rsplit("/", 1)[-1], stored.entry.size, stored.entry.modified, etag, stored
             )
@@ -331,7 +331,7 @@ class TaskFiles:
         """Return rows of a group in this node's folder."""
         rows = await self._stored_files.rows(request)
         if request.proof_in and any(row.fault for row in rows.rows.values()):
-            self._keeper.notice([request.task])
+            self._reconciler.enqueue([request.task])
         if request.after is not None and (detail := await self._downloader.detail(request.task)):
             large = (file for file in detail.files if file.available and file.length > BLOCK_BYTES)
             running = {file.number: ListedFile(file.path, file.length, ((0, file.available or 0),)) for file in large}
@@ -373,13 +373,13 @@ class TaskFiles:
         try:
             yield
         except AriaClusterError:
-            await self._keeper.refresh(task)
+            await self._reconciler.refresh(task)
             raise
         if (copy := task.copy_in(self._stored_files.folder)) and copy.state not in (
             CopyState.STORED,
             CopyState.PARTIAL,
         ):
-            self._keeper.notice([task.id])
+            self._reconciler.enqueue([task.id])
 
     async def _check_number(self, task: Task, index: int, field: str = "index") -> None:
         """Raise `NotFound` unless this node has published a file with this number."""
@@ -394,7 +394,7 @@ class TaskFiles:
         if task.result is None:
             detail = await self._downloader.detail(task.id)
             return _running_files(task, detail) if detail else []
-        await self._keeper.refresh(task)
+        await self._reconciler.refresh(task)
         files, faults, _ = await self._stored_files.look(task.result.manifest)
         if not files:
             raise Unavailable(self._stored_files.unknown().message)

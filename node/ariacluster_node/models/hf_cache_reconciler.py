@@ -62,7 +62,7 @@ class _Status(NamedTuple):
     working_links: int
 
 
-class CacheKeeper:
+class HfCacheReconciler:
     """Also runs while `hf_cache` is off, to remove the links of earlier runs. `default_hub`: the node's `HF_ENDPOINT`."""
 
     def __init__(

@@ -21,7 +21,7 @@ from ariacluster.protocol.task_resources import (
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.files.location_resources import CopyResources
+from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.attention import Judge
@@ -62,7 +62,7 @@ class TaskResources:
         nodes: list[Member | RemovedMember] = [*state.removed_members.values(), *state.members.values()]
         self._names = {reference: node.name for node in nodes for reference in node.references}
         self._candidates = decisions.candidates(state, node_status.views())
-        self._copies = CopyResources(state, self._candidates, now)
+        self._copies = LocationResources(state, self._candidates, now)
         self._folders = folders_of(state.members)
         self._attention = attention
         self._judge = Judge(state, self._candidates, now)

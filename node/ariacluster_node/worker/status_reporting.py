@@ -19,7 +19,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
-from ariacluster_node.files.folder_reconciler import CopyKeeper
+from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.scheduler.relay_choice import uses_relays
@@ -171,7 +171,7 @@ class StatusReporter:
         machine: Machine,
         peers: PeerClient,
         clock: ClusterClock,
-        keeper: CopyKeeper,
+        reconciler: FolderReconciler,
         bandwidth: Bandwidth,
         relay: RelayServer,
         usage: UsageMeter,
@@ -184,7 +184,7 @@ class StatusReporter:
         self._usage = usage
         self._reserve = reserve
         self._relay = relay
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._bandwidth = bandwidth
         self._replica = replica
         self._node_status = node_status
@@ -285,7 +285,7 @@ class StatusReporter:
             upload_speed=totals.upload_speed,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
-            disk_reserved=await self._keeper.work.context.files.account.reserved_besides_tasks(),
+            disk_reserved=await self._reconciler.fetcher.context.files.account.reserved_besides_tasks(),
             cpu=stats.cpu,
             memory=stats.memory,
             uptime=now - self._started_at,
@@ -296,8 +296,8 @@ class StatusReporter:
             completion_rate=self._worker.completion_rate,
             tasks=self._worker.progress(),
             spares=self._worker.spares,
-            copies=self._keeper.work.progress(),
-            undeleted=next(iter(self._keeper.undeleted.values()), ""),
+            copies=self._reconciler.fetcher.progress(),
+            undeleted=next(iter(self._reconciler.undeleted.values()), ""),
             cache_problem=self._cache_problem(),
         )
         return self._with_time(report)

@@ -167,7 +167,7 @@ async def test_cleared_task_stays_until_its_share_link_ends(
     node = site.nodes["m"]
     await site.commit(c.Submit(T, TaskSpec(urls=("http://a/b",))), c.Assign(T, 1, NODE, ""), complete({"a": 1}))
     token, _ = await node.share_links.create(node.task(T), 1, 60)
-    scheduler = asyncio.create_task(node.copy_scheduler.run())
+    scheduler = asyncio.create_task(node.copy_leader_loop.run())
     try:
         assert await rpc.call(*call) == "OK"
         assert await rpc.call("tellStatus", T) == f"GID {T} is not found"

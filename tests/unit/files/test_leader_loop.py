@@ -34,7 +34,7 @@ async def test_copies_of_one_round_do_not_count_on_the_same_room(site: FakeSite)
     for task_id in (B, C):
         await download(site, task_id, ROOM * 2 // 3)
     node = site.leader()
-    async with background_tasks(node.copy_scheduler.run()):
+    async with background_tasks(node.copy_leader_loop.run()):
         await until(lambda: all(len(node.task(task_id).copies) == 2 for task_id in (A, B, C)))
     assert node.task(B).copies[1].folder != node.task(C).copies[1].folder
 
@@ -42,8 +42,8 @@ async def test_copies_of_one_round_do_not_count_on_the_same_room(site: FakeSite)
 async def test_status_names_a_task_whose_copy_has_no_room(site: FakeSite) -> None:
     await download(site, B, 2 * ROOM)
     node = site.leader()
-    async with background_tasks(node.copy_scheduler.run()):
-        await until(lambda: len(node.task(A).copies) == 2 and '"n":1' in "".join(node.copy_scheduler.problems()))
+    async with background_tasks(node.copy_leader_loop.run()):
+        await until(lambda: len(node.task(A).copies) == 2 and '"n":1' in "".join(node.copy_leader_loop.problems()))
 
 
 async def test_task_says_since_when_its_files_are_offline(site: FakeSite) -> None:
