@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from ariacluster_node.files.copy_placement import plan
-from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.folder_reconciler import FolderReconciler
+from ariacluster_node.files.proven_deletion import ProvenDeletion
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage import safe_paths
@@ -39,7 +39,7 @@ class Mutation(NamedTuple):
 
 MUTATIONS = {
     "proof": Mutation(
-        CopyFetcher._proof,
+        ProvenDeletion._proof,
         "proven = {folder: at for folder, at in arrivals.items() if folder in folders}",
         "proven = dict.fromkeys(folders, time.time())",
         "the last copy was deleted",

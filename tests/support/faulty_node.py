@@ -21,6 +21,7 @@ from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
+from ariacluster_node.files.proven_deletion import ProvenDeletion
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
@@ -43,7 +44,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "transfer": (handoff.HandoffTarget, "fetch", lambda _self, task, _: task.id),
     "copy": (CopyFetcher, "fetch", lambda _self, task, _: task.id),
     "place": (copy_placement, "plan", lambda task, *_: task.id),
-    "delete": (CopyFetcher, "delete", lambda _self, task_id, *_: task_id),
+    "delete": (ProvenDeletion, "delete", lambda _self, task_id, *_: task_id),
 }
 """Work besides the actions: where it is done, and how to get the task's id from the arguments."""
 

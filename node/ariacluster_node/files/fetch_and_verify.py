@@ -1,9 +1,7 @@
 """The work on one task's files in this node's download folder: fetch, check and drop its copy, and report the result."""
 
 import asyncio
-import time
-from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -14,8 +12,6 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.listing import PAGE_ENTRIES
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import TAKEN_AWAY, naming_of
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
@@ -25,27 +21,27 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.group_copy import GroupCopy, NeedsRun
 from ariacluster_node.files.group_space import ReadPage
-from ariacluster_node.files.group_transfer import BeforeReport, TransferContext, delete_dropped_files, head_of
+from ariacluster_node.files.group_transfer import BeforeReport, TransferContext
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, reachable_copies, unchanged_report
 from ariacluster_node.peers.status_report import Progress
-from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy, Sync
+from ariacluster_node.state.commands import ReportCopy, Sync
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     Folders,
     copy_hash,
     differing_paths,
     folders_of,
-    may_drop,
     senders_of,
     size_of,
 )
 from ariacluster_node.state.handlers.file_handlers import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
-from ariacluster_node.storage.check_results import Depth, Findings, Proof, kept_files
+from ariacluster_node.storage.check_results import Depth, Findings, kept_files
 from ariacluster_node.storage.disk_account import Reservation
-from ariacluster_node.storage.interface import FileRow, Listing, ManifestFile, RowsRequest
-from ariacluster_node.storage.manifests import ALL_NUMBERS, Manifest, Manifests
+from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 
@@ -56,9 +52,6 @@ MAX_GROUP_ROUNDS = 3
 
 MAX_TRANSFERS = 2
 """Transfers that fetch at the same time. One doesn't always fill a link; more would only delay each other."""
-
-PROOF_S = 60.0
-"""Seconds for which a check of another copy allows a deletion. Wall time, because that goes on while a machine sleeps."""
 
 
 class _Fetched(NamedTuple):
@@ -89,13 +82,12 @@ class CopyFetcher:
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self.context = TransferContext(replica, files, peers, bandwidth, self._slots, read_page, before_report)
+        self.deletion = ProvenDeletion(replica, files, peers, read_page, self._keep_copy)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
         self._run_for: set[tuple[str, str, int]] = set()
         self._unpublished: dict[str, _Fetched] = {}
         """Kept for the next try, which would otherwise read all bytes again."""
-        self._differing: set[tuple[str, str]] = set()
-        """The manifests of an attempt that has lost and of the winner, if another comparison would change nothing."""
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of the transfers and verifications by task id."""
@@ -139,6 +131,10 @@ class CopyFetcher:
                 self._verified.pop(task.id, None)
         return findings
 
+    async def _keep_copy(self, task: Task) -> None:
+        """Check and report a copy whose deletion was called off, so that it counts again and shows no error."""
+        await self.check(task, error="")
+
     async def verify_partial(self, group: Task, copy: Copy) -> None:
         """Read the files that this folder has of an unfinished group, and report those that are missing or changed."""
         lost: dict[int, AriaClusterError] = {}
@@ -174,7 +170,7 @@ class CopyFetcher:
         if (
             copy
             and not findings.files
-            and (copy.state is CopyState.DROPPING or set(self._stored(task)) - {copy.folder})
+            and (copy.state is CopyState.DROPPING or set(reachable_copies(task, self._folders())) - {copy.folder})
         ):
             # It has been dropped, but that report was refused, or went to a cluster that has merged since.
             found = replace(found, state=CopyState.WANTED, damage="")
@@ -248,7 +244,7 @@ class CopyFetcher:
                 if await self._files.is_staged(task.id):
                     raise NotReady("file_error.outdated")  # the worker is about to give them up
                 with suppress(AriaClusterError):  # a copy with a number is better than none
-                    await self.drop_other_attempt(task, head.id)
+                    await self.deletion.drop_other_attempt(task, head.id)
 
     async def _fetch_group(self, task: Task, copy: Copy) -> None:
         if task.result is None:
@@ -311,12 +307,12 @@ class CopyFetcher:
             return
         for head in (head for head in heads if head.id in task.kept_manifests):
             pair = head.id, result.manifest
-            if head.files_hash != files_hash(task.spec) or pair in self._differing:
+            if head.files_hash != files_hash(task.spec) or pair in self.deletion.differing:
                 continue
             # The worker may still use the manifest, or the other copies may be out of reach.
-            if await self._files.is_staged(task.id) or not (stored := self._stored(task)):
+            if await self._files.is_staged(task.id) or not (stored := reachable_copies(task, self._folders())):
                 raise NotReady("file_error.outdated")
-            listing = await self._proven_listing(task, stored[0])
+            listing = await self.deletion.proven_listing(task, stored[0])
             # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
             await self._files.check(head.id, Depth.FULL)
             await self._files.hash(head.id)
@@ -326,7 +322,7 @@ class CopyFetcher:
                 return
             if away := next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
-            self._differing.add(pair)
+            self.deletion.differing.add(pair)
 
     async def _fetch(
         self, task_id: str, incoming: Path, numbers: set[int] | None, reservation: Reservation
@@ -397,225 +393,8 @@ class CopyFetcher:
                     chain.insert(0, keeper)
         return chain
 
-    # -- drop -----------------------------------------------------------------------------------------------------
-
-    async def drop(self, task: Task, copy: Copy, arrivals: Mapping[str, float]) -> None:
-        """Delete a surplus copy if the others allow it. `arrivals`: see `_proof`."""
-        assert task.result is not None
-        others = [folder for folder in self._stored(task) if folder != copy.folder]
-        if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
-            if copy.state is CopyState.DROPPING or (
-                copy.error and copy.state is not CopyState.PARTIAL
-            ):  # the deletion is off, so the copy counts again
-                await self.check(task, error="")
-            return
-        if (
-            task.listing and copy.state is CopyState.PARTIAL
-        ):  # It has missed a sync, and no keeper proves a dropped file.
-            for index in range(len(task.listing.pages)):
-                await delete_dropped_files(self._files, task, await self.context.read_page(task.listing, index))
-        # A proof is valid for a minute, so each page of a group gets its own.
-        for numbers in await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]:
-            own = await self._contents(task.result.manifest, numbers)
-            if doubted := next((file for file in own.values() if file.is_doubted), None):
-                raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
-            kept, proof = await self._proof(task, others, own, arrivals)
-            try:
-                await self._replica.change(DropCopy(task.id, copy.folder, kept))
-            except NotFound:  # the task has been removed, see `drop_removed`
-                if not arrivals.keys() >= set(kept):
-                    raise
-            await self.delete(task.id, task.result.manifest, proof, numbers)
-        if task.listing:
-            await self._files.release(head_of(task, copy.folder), is_deleted=True)
-        await self._files.from_manifests(
-            lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
-        )
-        if (current := self._replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
-            gone = replace(
-                unchanged_report(current, dropped),
-                manifest=task.result.manifest,
-                state=CopyState.WANTED,
-                paths=None,
-                damage="",
-            )
-            await self._replica.propose([gone])
-
-    async def drop_removed(self, task: Task, arrivals: Mapping[str, float]) -> None:
-        """Finish the delivery of a task that was removed from the list the moment it was completed, as importers do."""
-        if task.result and may_drop(task, self._files.folder, arrivals):
-            own = await self._contents(task.result.manifest)
-            proof = Proof(_digests_of(own), min(arrivals.values()) + PROOF_S)
-            await self.delete(task.id, task.result.manifest, proof)
-
-    async def drop_removed_group(self, group: Task) -> None:
-        """Drop the surplus copy of a group that was removed from the list first. Its keepers still have their manifests."""
-        others = [folder for folder in self._stored(group) if folder != self._files.folder]
-        if not may_drop(group, self._files.folder, others):
-            return
-        with suppress(Conflict, Unavailable):  # Without proof, the files stay like those of any removed task.
-            for numbers in await self._files.pages(group.id):
-                _, proof = await self._proof(group, others, await self._contents(group.id, numbers), {})
-                await self.delete(group.id, group.id, proof, numbers)
-
-    async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
-        """Delete the files of a superseded attempt if a copy of the task has them, too, or has replaced them on request."""
-        assert task.result is not None
-        pair = manifest_id, task.result.manifest
-        has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
-        if pair in self._differing or not has_copy or await self._files.is_staged(task.id):
-            return
-        if not (stored := self._stored(task)):
-            raise NotReady("file_error.outdated")  # the error brings another try when a lost node is back
-        own = await self._contents(manifest_id)
-        _, proof = await self._proof(task, stored, own, {}, needed=1)
-        await self._replica.sync()  # otherwise that attempt might be the newer one
-        if self._current(task.id).result != task.result:
-            return
-        if await self._files.delete(manifest_id, proof):
-            self._differing.add(pair)
-        else:
-            await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
-
-    async def prove(self, ref: FilesRef) -> None:
-        """Hash this folder's copy, and return if it is intact now. Otherwise raise its fault."""
-        await self._contents(ref.version)
-        findings = await self._files.check(ref.version)  # again, because that may have taken hours
-        if ref.folder != self._files.folder or not findings.files:
-            raise self._files.unknown()
-        if findings.faults:
-            raise next(iter(findings.faults.values()))
-
-    async def _proof(
-        self,
-        task: Task,
-        folders: Sequence[str],
-        own: Mapping[int, ManifestFile],
-        arrivals: Mapping[str, float],
-        needed: int = 0,
-    ) -> tuple[tuple[str, ...], Proof]:
-        """Return enough folders whose copies are intact, and the files of `own` that all of them have. `arrivals`: when the
-        files have just arrived in folders, which is as good as a check. A user may take them away from there at once."""
-        needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
-        proven = {folder: at for folder, at in arrivals.items() if folder in folders}
-        error: AriaClusterError = NotReady("file_error.outdated")
-        contents, fingerprints = _digests_of(own), set[str]()
-        for folder in folders:
-            if len(proven) < needed and folder not in proven:
-                try:
-                    theirs = await self._proven_files(task, folder, own)
-                except AriaClusterError as refusal:
-                    error = refusal
-                    continue
-                proven[folder] = time.time()
-                contents &= theirs.keys()
-                fingerprints.update(*theirs.values())
-        if len(proven) < max(1, needed):
-            raise Unavailable("copy.unproven", error=error.message)
-        return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
-
-    async def _proven_listing(self, task: Task, folder: str) -> Listing:
-        """Return the files of the copy in `folder` with all their digests, once its keeper has found them intact."""
-        assert task.result is not None
-        if (nodes := self._folders().get(folder)) is None:
-            raise NotReady("file_error.outdated")
-        ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
-        return await self._peers.fetch_listing(nodes.node_for(task).api_address, ref)
-
-    async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
-        """Return the digests for which the copy in `folder` is proof, with the fingerprints of its files."""
-        proven: dict[bytes, set[str]] = defaultdict(set)
-        if task.listing is None:
-            for file in (await self._proven_listing(task, folder)).files:
-                proven[file.digests].add(file.fingerprint)
-            return proven
-        copy = task.copy_in(self._files.folder)
-        by_name = {row.name: row for row in own.values()}
-        async for theirs in self._proven_rows(task, folder, own):
-            if (row := by_name.get(theirs.file.name)) is None:
-                continue
-            if theirs.fault:
-                raise Conflict(theirs.fault)
-            # The file that a keeper has had first is never replaced unasked, so a move leaves it if the other has changed.
-            is_original = copy is not None and copy.delivered and row.precedes(theirs.file)
-            is_replaced = _supersedes(theirs.file, row) and not is_original
-            proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
-        return proven
-
-    async def _proven_rows(self, group: Task, folder: str, own: Mapping[int, ManifestFile]) -> AsyncIterator[FileRow]:
-        """Yield checked rows of the copy in `folder`, among them those for the files of `own`."""
-        if (nodes := self._folders().get(folder)) is None:
-            raise NotReady("file_error.outdated")
-        address = nodes.node_for(group).api_address
-        request = RowsRequest(task=group.id, first=min(own, default=1), proof_in=folder)
-        page = await self._peers.fetch_rows(address, request)
-        if not page.last:
-            raise self._files.unknown()
-        if all(page.rows[number].file.name == own[number].name for number in own.keys() & page.rows.keys()):
-            for row in page.rows.values():
-                yield row
-            return
-        # A node without a leader has synced the group, too, and the two listings have numbered their new files differently.
-        for first in range(1, page.last + 1, PAGE_ENTRIES):
-            for row in (await self._peers.fetch_rows(address, replace(request, first=first))).rows.values():
-                yield row
-
-    async def _contents(self, manifest_id: str, numbers: range = ALL_NUMBERS) -> dict[int, ManifestFile]:
-        """Check and hash the files, and return those that are intact, or whose older version a crash may have left."""
-        await self._files.hash(manifest_id)
-        files, faults, _ = await self._files.check(manifest_id, Depth.SURE, numbers=numbers)
-        return {number: file for number, file in files.items() if number not in faults or file.replaces}
-
-    async def delete(
-        self, task_id: str, manifest_id: str, proof: Proof | None = None, page: range | None = None
-    ) -> None:
-        """Delete checked files for a tombstone or with proof, and say in the history if changed ones stay."""
-        kept = await self._files.delete(manifest_id, proof, page)
-        log.debug("files deleted", task=task_id, kept=len(kept))
-        if kept:
-            await self.record(Kind.FILES_KEPT, kept[0])
-
-    async def record(self, kind: Kind, detail: str) -> None:
-        """Add an event to the history, if the cluster takes it now."""
-        with suppress(AriaClusterError):
-            await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
-
-    def _stored(self, task: Task) -> list[str]:
-        folders = self._folders()
-        stored = (copy.folder for copy in task.copies if copy.state is CopyState.STORED)
-        return [folder for folder in stored if folder in folders and not folders[folder].is_lost]
-
     def _folders(self) -> Folders:
         return folders_of(self._replica.state.members)
 
     def _current(self, task_id: str) -> Task:
-        if (task := self._replica.state.tasks.get(task_id)) is None:
-            raise NotReady("file_error.outdated")
-        return task
-
-
-def _supersedes(winner: ManifestFile, row: ManifestFile) -> bool:
-    """Return whether a file of a group's result is proof enough for another version of it, which a keeper would replace.
-
-    A user has asked for the newer version, or two attempts have fetched a file that has changed in between.
-    """
-    if winner.name != row.name or winner.changed_at < row.changed_at:
-        return False
-    return winner.changed_at > row.changed_at or winner.attempt != row.attempt
-
-
-def _digests_of(files: Mapping[int, ManifestFile]) -> set[bytes]:
-    return {file.digests for file in files.values() if file.is_hashed or file.replaces}
-
-
-def unchanged_report(task: Task, copy: Copy) -> ReportCopy:
-    return ReportCopy(
-        task=task.id,
-        folder=copy.folder,
-        manifest=task.result.manifest if task.result else "",
-        expected=copy_hash(copy),
-        state=copy.state,
-        paths=copy.paths,
-        damage=copy.damage,
-        kept=copy.kept,
-    )
+        return current_task(self._replica, task_id)

@@ -5,34 +5,33 @@ nodes that share a folder, one is the keeper of each copy (`Folder.keeper`); all
 """
 
 import asyncio
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum
 from itertools import islice
-from math import inf
 from typing import NamedTuple
 
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NoLeader, NotFound, NotReady, UnknownOutcome, explain
-from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
-from ariacluster.messages import shorten
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.background_hasher import BackgroundHasher
 from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_space import ReadPage
 from ariacluster_node.files.group_transfer import BeforeReport
+from ariacluster_node.files.mount_watch import MountWatch
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
-from ariacluster_node.state.commands import SetFolder
+from ariacluster_node.files.proven_deletion import ARRIVAL_S
+from ariacluster_node.files.removals import Removals
+from ariacluster_node.files.retry_delays import MAX_PAUSE_S, RetryDelays
 from ariacluster_node.state.file_locations import INCOMPLETE, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.interface import BLOCK_BYTES, Source
-from ariacluster_node.storage.manifests import Fate, Manifests
+from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
@@ -45,16 +44,6 @@ INTERVAL_S = 2.0
 AUDITED_TASKS_PER_S, AUDITED_FILES_PER_S = 20, 500
 """This takes about 2 % of a core."""
 
-FIRST_PAUSE_S, MAX_PAUSE_S = 0.5, 30.0
-"""Seconds until failed work is tried again. The pause doubles each time."""
-
-ARRIVAL_S = 5.0
-"""Seconds for which a copy that has just arrived in another folder needs no check. The limit applies twice: until this node
-learns of the arrival, and from then until it acts."""
-
-IDLE_INTERVAL_S = 300.0
-"""Seconds after which a loop runs even if nothing has woken it, because a disk may have recovered."""
-
 REFRESH_S = 2.0
 """Seconds for which a request waits for a check and its report."""
 
@@ -63,10 +52,6 @@ PASS_ON_S = 0.5
 
 TASKS_PER_STEP = 200
 """Tasks that are looked at before others get a turn on the event loop, and that share the fsync of a removal."""
-
-
-HASH_REST = 2
-"""While downloads or transfers run, the hasher rests this many times as long as it has worked."""
 
 
 class _Lane(Enum):
@@ -93,13 +78,6 @@ class _Running(NamedTuple):
     work: asyncio.Task[None]
 
 
-class _Pause(NamedTuple):
-    """`until` is loop time."""
-
-    until: float
-    seconds: float
-
-
 class FolderReconciler:
     """Runs on every node that has a download folder. `undeleted`: why files of removed tasks are still there, by task id."""
 
@@ -115,33 +93,32 @@ class FolderReconciler:
         before_report: BeforeReport | None = None,
     ) -> None:
         self.fetcher = CopyFetcher(replica, files, peers, bandwidth, read_page, before_report)
-        self.undeleted: dict[str, str] = {}
         self._replica = replica
         self._files = files
-        self._bandwidth = bandwidth
         self._clock = clock
-        self._node_timeout = node_timeout
         self._started_at: int | None = None
-        self._away_since: float | None = None
-        self._needs_scan = self._members_changed = False
-        self._noticed: dict[str, None] = {}
+        """When `run` began, in ms since the epoch. None while it is not running."""
+        self._needs_scan = False
+        """Whether changes of the state may have been missed, so that all manifests must be compared with it."""
+        self._members_changed = False
+        self._enqueued: dict[str, None] = {}
+        """The ids of the tasks that are not in a lane yet, as an ordered set."""
         self._restarted: set[str] = set()
         """Tasks that are downloaded again within one attempt, so that files from before an edit may be left."""
         self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
+        """The ids of the tasks that wait in each lane, as ordered sets."""
         self._running: dict[str, _Running] = {}
         self._again: set[str] = set()
-        self._tried_to_hash: set[tuple[str, str]] = set()
-        self._pauses: dict[str, _Pause] = {}
-        self._removed: dict[str, None] = {}
-        self._slow_removals: asyncio.Queue[str] = asyncio.Queue()
-        self._tombstones: set[str] = set()
-        """Those that are not obeyed yet. The state forgets the oldest ones while very many tasks are removed at once."""
-        self._arrivals: dict[str, tuple[Task, dict[str, float]]] = {}
-        self._removed_surplus: dict[str, Task] = {}
-        """Groups that were removed from the list before this folder had dropped its surplus copy."""
-        self._wake, self._wake_remover, self._wake_hasher = WakeEvent(), WakeEvent(), WakeEvent()
+        """Tasks that were enqueued while their work was running. They are enqueued again when it ends."""
+        self._wake = WakeEvent()
+        self._arrivals = self.fetcher.deletion.arrivals
+        self._delays = RetryDelays(self.enqueue)
+        self._mount = MountWatch(replica, files, node_timeout, self._on_folder_back)
+        self._hasher = BackgroundHasher(replica, files, bandwidth)
+        self.removals = Removals(replica, files, self.fetcher, self._mount, self._delays, self.enqueue)
         replica.watch(self._on_applied)
-        files.look_up_tasks_with(self._fate_of)
+        # The storage is opened before the replica exists, so it can't get this function in its constructor.
+        files.look_up_tasks_with(self.removals.fate_of)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -151,15 +128,15 @@ class FolderReconciler:
                 for loop in (
                     self._watch_folder,
                     self._audit,
-                    self._obey_removals,
-                    self._obey_slow_removals,
-                    self._hash,
+                    self.removals.run,
+                    self.removals.run_slow,
+                    self._hasher.run,
                 ):
                     group.create_task(loop())
                 while True:
                     await self._wake.wait(until_next(INTERVAL_S))
-                    if self._may_work:
-                        await self._sort_noticed()
+                    if self._mount.may_work:
+                        await self._sort_into_lanes()
                         self._start_work(group)
         finally:
             self._started_at = None
@@ -168,7 +145,7 @@ class FolderReconciler:
     def enqueue(self, task_ids: Iterable[str]) -> None:
         """Have these tasks compared with the folder soon."""
         if self._started_at is not None:
-            self._noticed.update(dict.fromkeys(task_ids))
+            self._enqueued.update(dict.fromkeys(task_ids))
             self._wake()
 
     def on_staging_deleted(self, task_ids: Iterable[str]) -> None:
@@ -237,7 +214,7 @@ class FolderReconciler:
 
         if ref.kind is FilesKind.PROVEN:
             try:
-                await self.fetcher.prove(ref)
+                await self.fetcher.deletion.prove(ref)
             except BaseException:
                 # If the other node has given up waiting, the check goes on here and makes its next proof quick.
                 on_fault()
@@ -264,10 +241,6 @@ class FolderReconciler:
 
     # -- notice ---------------------------------------------------------------------------------------------------
 
-    @property
-    def _may_work(self) -> bool:
-        return self._replica.has_own_tasks and self._away_since is None
-
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if self._started_at is None:
             return
@@ -276,10 +249,7 @@ class FolderReconciler:
             self._wake()
         for before, after in applied.changes if applied else ():
             if after is None and before and before.attempt:
-                if self._replica.state.removed_ids.get(before.id):
-                    self._tombstones.add(before.id)
-                elif before.listing and (copy := before.copy_in(self._files.folder)) and copy.surplus:
-                    self._removed_surplus[before.id] = before
+                self.removals.on_removed(before)
                 self.enqueue([before.id])
             elif after and (after.copies or (before and before.copies)):
                 self._on_changed(before or after, after, is_new=before is None)
@@ -289,59 +259,32 @@ class FolderReconciler:
         old, new = before.copy_in(folder), after.copy_in(folder)
         has_new_files = after.result is not None and (is_new or after.result is not before.result)
         if has_new_files and new and after.result and after.result.total_bytes > BLOCK_BYTES:
-            self._tried_to_hash.discard((after.id, after.result.manifest))
-            self._wake_hasher()
+            self._hasher.on_new_files(after.id, after.result.manifest)
         if has_new_files and after.attempt > 1:  # a former member may have left a partial file
-            self._wake_remover()
+            self.removals.wake()
         # The report of an error must not end the pause that follows it. A retry does.
         if _situation(before) != _situation(after) or (old and old.error and not (new and new.error)):
-            self._pauses.pop(after.id, None)
+            self._delays.reset(after.id)
         if (has_new_files and (after.attempt > 1 or is_new)) or self._has_work(before) or self._has_work(after):
             self.enqueue([after.id])
         if new is not None:
-            self._note_arrivals(before, after)
-
-    def _note_arrivals(self, before: Task, after: Task) -> None:
-        """Remember the copies that have just arrived to replace this folder's. Old log entries prove nothing, and a
-        copy that was there before may be this very one, behind a mount."""
-        since = max(self._started_at or 0, self._clock.now() - 1000 * ARRIVAL_S)
-        arrivals = self._arrivals.pop(after.id, (after, {}))[1]
-        for copy in after.copies:
-            was = before.copy_in(copy.folder) or copy
-            is_replacement = was.job is CopyJob.DELIVERY or was.replaces == self._files.folder
-            is_new = (was.state, copy.state) == (CopyState.WANTED, CopyState.STORED)
-            if is_replacement and is_new and was.arrived_at != copy.arrived_at >= since:
-                arrivals[copy.folder] = time.time()
-        arrivals.pop(self._files.folder, None)
-        if arrivals:
-            self._arrivals[after.id] = after, arrivals
+            # Old log entries prove nothing, so an arrival counts only if it is recent and this service was running.
+            since = max(self._started_at or 0, self._clock.now() - 1000 * ARRIVAL_S)
+            self._arrivals.note(before, after, folder, since)
 
     def _has_work(self, task: Task) -> bool:
         copy = task.copy_in(self._files.folder)
         return copy is not None and bool(copy.job or copy.verify or copy.surplus or copy.state is CopyState.DROPPING)
 
-    def _fresh_arrivals(self, task_id: str) -> dict[str, float]:
-        found = self._arrivals[task_id][1] if task_id in self._arrivals else {}
-        return {folder: at for folder, at in found.items() if 0 <= time.time() - at < ARRIVAL_S}
-
     async def _watch_folder(self) -> None:
-        """Record in the table which folder this node has, and whether it has been away for `node_timeout`."""
         while True:
-            folder, is_away, now = self._files.folder, await self._files.is_away(), loop_time()
-            if not is_away and (self._away_since is not None or folder != self._files.folder):
-                self._needs_scan = self._members_changed = True
-                self._wake()
-            self._away_since = None if not is_away else now if self._away_since is None else self._away_since
-            state = self._replica.state
-            timeout = self._node_timeout if state.settings.node_timeout is None else state.settings.node_timeout
-            if (me := state.members.get(self._replica.node_id)) and self._replica.ready:
-                is_lost = self._away_since is not None and (me.folder_away or now - self._away_since >= timeout)
-                if (me.folder_marker, me.folder_away) != (self._files.folder, is_lost):
-                    with suppress(AriaClusterError):
-                        await self._replica.change(SetFolder(me.id, self._files.folder, is_lost))
-            for task_id in [task_id for task_id in self._arrivals if not self._fresh_arrivals(task_id)]:
-                del self._arrivals[task_id]
+            await self._mount.check()
+            self._arrivals.forget_old()
             await asyncio.sleep(until_next(INTERVAL_S))
+
+    def _on_folder_back(self) -> None:
+        self._needs_scan = self._members_changed = True
+        self._wake()
 
     async def _audit(self) -> None:
         """Notice the copies that somebody relies on, or whose disk may be back, at a bounded rate."""
@@ -356,30 +299,28 @@ class FolderReconciler:
                 if count % TASKS_PER_STEP == 0:
                     await asyncio.sleep(0.1)
 
-    async def _sort_noticed(self) -> None:
+    async def _sort_into_lanes(self) -> None:
         if self._needs_scan:
             with suppress(AriaClusterError):
                 await self._scan()
         if self._members_changed:  # a folder may be back, or have another keeper
             self._members_changed = False
-            self._wake_remover()
-            self._noticed |= dict.fromkeys(self._pauses)
-            self._pauses.clear()
+            self.removals.wake()
+            self._enqueued |= dict.fromkeys(self._delays.reset_all())
             for count, task_id in enumerate(list(self._replica.state.watched), 1):
                 if (task := self._replica.state.tasks.get(task_id)) and self._has_work(task):
-                    self._noticed[task_id] = None
+                    self._enqueued[task_id] = None
                 if count % TASKS_PER_STEP == 0:
                     await asyncio.sleep(0)
-        noticed, self._noticed = self._noticed, {}
-        for count, task_id in enumerate(noticed, 1):
+        enqueued, self._enqueued = self._enqueued, {}
+        for count, task_id in enumerate(enqueued, 1):
             task = self._replica.state.tasks.get(task_id)
             if running := self._running.get(task_id):
                 self._again.add(task_id)
                 if running.lane is not _Lane.CHECK and running.goal != self._goal_of(task):
                     running.work.cancel()
             elif task is None:
-                self._removed[task_id] = None
-                self._wake_remover()
+                self.removals.add(task_id)
             else:
                 self._lanes[self._lane_of(task)][task_id] = None
             if count % TASKS_PER_STEP == 0:
@@ -394,12 +335,12 @@ class FolderReconciler:
             self._needs_scan = True
             raise
         self._members_changed = True
-        self._noticed |= dict.fromkeys(incoming)
-        self._wake_hasher()
+        self._enqueued |= dict.fromkeys(incoming)
+        self._hasher.wake()
         for count, (task_id, manifest_id) in enumerate(manifests, 1):
             task = self._replica.state.tasks.get(task_id)
             if not (task and task.result and task.result.manifest == manifest_id and task.copy_in(self._files.folder)):
-                self._noticed[task_id] = None
+                self._enqueued[task_id] = None
             if count % TASKS_PER_STEP == 0:
                 await asyncio.sleep(0)
 
@@ -436,7 +377,7 @@ class FolderReconciler:
                 task = self._replica.state.tasks.get(task_id)
                 if task is None or task_id in self._running or self._lane_of(task) is not lane:
                     self.enqueue([task_id])
-                elif not self._is_paused(task_id):
+                elif not self._delays.is_waiting(task_id):
                     work = group.create_task(self._run(task.id, lane))
                     work.add_done_callback(lambda _, task_id=task_id: self._on_done(task_id))  # type: ignore[misc]
                     self._running[task_id] = _Running(lane, self._goal_of(task), work)
@@ -454,13 +395,13 @@ class FolderReconciler:
             if task := self._replica.state.tasks.get(task_id):
                 await self._reconcile(task, lane)
         except Exception as error:
-            self._pause(task_id, error)
+            self._delays.postpone(task_id, error)
             # These errors say that the cluster or the task is changing, and nothing about the copy.
             if not isinstance(error, NotReady | NoLeader | UnknownOutcome):
                 with suppress(AriaClusterError):
                     await self.fetcher.report_error(task_id, explain(error))
         else:
-            self._pauses.pop(task_id, None)
+            self._delays.reset(task_id)
 
     async def _reconcile(self, task: Task, lane: _Lane) -> None:
         copy, is_keeper = task.copy_in(self._files.folder), self.fetcher.is_responsible_for(task)
@@ -490,139 +431,9 @@ class FolderReconciler:
                 if not copy.surplus and any(other.surplus for other in task.copies):
                     await self.fetcher.fetch_originals(task, findings)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
-                await self.fetcher.drop(task, copy, self._fresh_arrivals(task.id))
+                await self.fetcher.deletion.drop(task, copy, self._arrivals.fresh(task.id))
         for manifest_id in known - {task.result.manifest, *task.kept_manifests} if lane is _Lane.CHECK else ():
-            await self.fetcher.drop_other_attempt(task, manifest_id)
-
-    def _is_paused(self, task_id: str) -> bool:
-        return task_id in self._pauses and self._pauses[task_id].until > loop_time()
-
-    def _pause(self, task_id: str, error: Exception) -> None:
-        before = self._pauses.get(task_id)
-        seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
-        self._pauses[task_id] = _Pause(loop_time() + seconds, seconds)
-        asyncio.get_running_loop().call_later(seconds + 0.01, self.enqueue, [task_id])
-        if not isinstance(error, AriaClusterError):
-            log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
-        else:
-            (log.debug if before else log.info)("copy postponed", task=task_id, reason=error.detail)
-
-    # -- removed tasks --------------------------------------------------------------------------------------------
-
-    def _fate_of(self, task_id: str) -> Fate:
-        state = self._replica.state
-        if task_id in state.tasks:
-            return Fate.LISTED
-        return Fate.DELETED if task_id in self._tombstones or state.removed_ids.get(task_id) else Fate.GONE
-
-    async def _obey_removals(self) -> None:
-        while True:
-            await self._wake_remover.wait(IDLE_INTERVAL_S)
-            if not self._removed:  # a disk may have been away when the job of its incoming files ended
-                with suppress(AriaClusterError):
-                    self.enqueue(await self._files.incoming_tasks())
-            while task_ids := list(islice(self._removed, TASKS_PER_STEP)):
-                for task_id in task_ids:
-                    del self._removed[task_id]
-                await self._remove(task_ids, max_bytes=BLOCK_BYTES)
-            with suppress(AriaClusterError):
-                if self._may_work and self._replica.has_all_tasks:
-                    await self._files.discard_abandoned(self._replica.state.members, self._has_ended)
-
-    def _has_ended(self, task_id: str) -> bool:
-        """Return whether the task was removed or canceled, or a current member has completed it."""
-        state = self._replica.state
-        if (task := state.tasks.get(task_id)) is None:
-            return task_id in state.removed_ids
-        return task.state is TaskState.CANCELED or (task.state is TaskState.COMPLETED and task.node in state.members)
-
-    async def _obey_slow_removals(self) -> None:
-        """Delete the files that must be read first, such as those on exFAT. That may take hours, and holds up no others."""
-        while True:
-            await self._remove([await self._slow_removals.get()])
-
-    async def _remove(self, task_ids: list[str], max_bytes: float = inf) -> None:
-        try:
-            await self._remove_now([task_id for task_id in task_ids if not self._is_paused(task_id)], max_bytes)
-        except AriaClusterError as error:
-            for task_id in task_ids:
-                self._pause(task_id, error)
-
-    async def _remove_now(self, task_ids: list[str], max_bytes: float) -> None:
-        """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
-        another cluster may share the folder. `max_bytes`: of one task that are read here.
-
-        A group whose files stay keeps its manifest, so that a later one with the same source can inherit them.
-        """
-        heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
-        incoming, staying = set(await self._files.incoming_tasks()), set()
-        done: dict[str, list[str]] = {}
-        for task_id in task_ids:
-            manifests = [head for head in heads if head.task == task_id]
-            with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
-            try:
-                if task_id in incoming:
-                    await self.fetcher.discard(task_id)
-                if manifests and await self._files.is_staged(task_id):
-                    continue  # the worker notices it again when it is done
-                if with_data:
-                    checked = [await self._files.survey(head.id, Depth.SURE, max_bytes=max_bytes) for head in manifests]
-                    if any(findings.unsure for findings in checked):
-                        self._slow_removals.put_nowait(task_id)
-                        continue
-                    for manifest in manifests:
-                        await self.fetcher.delete(task_id, manifest.id)
-                elif arrivals := self._fresh_arrivals(task_id):
-                    await self.fetcher.drop_removed(self._arrivals[task_id][0], arrivals)
-                else:
-                    staying.add(task_id)
-                    if group := self._removed_surplus.pop(task_id, None):
-                        await self.fetcher.drop_removed_group(group)
-                if with_data is None:
-                    done[task_id] = []
-                    continue
-                for manifest in manifests:
-                    await self._files.release(manifest, is_deleted=task_id not in staying)
-                    if manifest.has_parts:
-                        await self._files.discard_originals(task_id)
-                done[task_id] = [manifest.id for manifest in manifests if with_data or not manifest.has_parts]
-            except Exception as error:
-                self._pause(task_id, error)
-                is_new, self.undeleted[task_id] = (
-                    task_id not in self.undeleted,
-                    shorten(explain(error), MAX_MESSAGE_CHARS),
-                )
-                if is_new:
-                    await self.fetcher.record(Kind.TASK_ERROR, self.undeleted[task_id])
-        if any(head.has_parts for head in heads):
-            await self._files.forget_gone_groups()
-        await self._files.from_manifests(
-            lambda manifests: manifests.forget((one for ids in done.values() for one in ids), retire=staying)
-        )
-        self._tombstones -= done.keys()
-        for task_id in done:
-            self.undeleted.pop(task_id, None)
-            self._pauses.pop(task_id, None)
-
-    # -- hash -----------------------------------------------------------------------------------------------------
-
-    async def _hash(self) -> None:
-        """Hash the large downloads of this node, one at a time."""
-
-        async def rest(worked: float) -> None:
-            if self._replica.state.load_of(self._replica.node_id) or self._bandwidth.is_sending:
-                await asyncio.sleep(HASH_REST * worked)
-
-        tried = self._tried_to_hash
-        while True:
-            await self._wake_hasher.wait(IDLE_INTERVAL_S)
-            with suppress(AriaClusterError):
-                unhashed = await self._files.from_manifests(Manifests.unhashed)
-                tried.intersection_update(unhashed)  # these have files that are missing or changed
-                for task_id, manifest_id in (one for one in unhashed if one not in tried):
-                    with suppress(AriaClusterError):
-                        await self._files.hash(manifest_id, rest)
-                        tried.add((task_id, manifest_id))
+            await self.fetcher.deletion.drop_other_attempt(task, manifest_id)
 
 
 def _is_audited(task: Task, copy: Copy) -> bool:

@@ -297,7 +297,7 @@ class StatusReporter:
             tasks=self._worker.progress(),
             spares=self._worker.spares,
             copies=self._reconciler.fetcher.progress(),
-            undeleted=next(iter(self._reconciler.undeleted.values()), ""),
+            undeleted=next(iter(self._reconciler.removals.undeleted.values()), ""),
             cache_problem=self._cache_problem(),
         )
         return self._with_time(report)

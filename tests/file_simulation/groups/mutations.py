@@ -1,8 +1,8 @@
 """Mutations that each take one safeguard for groups out of the node. The simulation must notice all of them."""
 
-from ariacluster_node.files.fetch_and_verify import CopyFetcher
 from ariacluster_node.files.group_copy import GroupCopy
 from ariacluster_node.files.group_transfer import GroupTransfer
+from ariacluster_node.files.proven_deletion import ProvenDeletion
 from ariacluster_node.state import file_locations, keepers
 from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage.group_parts import PartPublisher
@@ -69,7 +69,7 @@ MUTATIONS = {
         "spoil add rest",
     ),
     "proof-of-each-file": Mutation(
-        CopyFetcher._proven_files,
+        ProvenDeletion._proven_files,
         "if theirs.fault:",
         "if False:",
         "the last copy was deleted",
@@ -77,7 +77,7 @@ MUTATIONS = {
         seed=1,
     ),
     "all-pages-dropped": Mutation(
-        CopyFetcher.drop,
+        ProvenDeletion.drop,
         "await self._files.pages(task.id)",
         "(await self._files.pages(task.id))[:1]",
         "a temporary copy is left",

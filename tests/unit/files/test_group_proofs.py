@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ariacluster_node.files.fetch_and_verify import _supersedes
+from ariacluster_node.files.proven_deletion import _supersedes
 from ariacluster_node.storage.interface import ManifestFile
 
 OWN = ManifestFile(name="set/a", size=1, modified=0, changed_at=5, attempt=2)

@@ -1,0 +1,58 @@
+"""Delay the next try for a task after the work on its files has failed."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.timing import loop_time
+
+log = structlog.get_logger()
+
+FIRST_PAUSE_S = 0.5
+"""Seconds until failed work is tried again. The delay doubles with each further failure, up to `MAX_PAUSE_S`."""
+
+MAX_PAUSE_S = 30.0
+
+
+class _Delay(NamedTuple):
+    """The delay after a task's latest failure."""
+
+    until: float
+    """The loop time at which the delay ends."""
+    seconds: float
+
+
+class RetryDelays:
+    """Exponential backoff for each task. `enqueue` is called with a task's id when its delay has ended."""
+
+    def __init__(self, enqueue: Callable[[Iterable[str]], None]) -> None:
+        self._enqueue = enqueue
+        self._delays: dict[str, _Delay] = {}
+
+    def is_waiting(self, task_id: str) -> bool:
+        """Return whether it is too early to try the task again."""
+        return task_id in self._delays and self._delays[task_id].until > loop_time()
+
+    def postpone(self, task_id: str, error: Exception) -> None:
+        """Log the failure of a task's work, and schedule its next try."""
+        before = self._delays.get(task_id)
+        seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
+        self._delays[task_id] = _Delay(loop_time() + seconds, seconds)
+        asyncio.get_running_loop().call_later(seconds + 0.01, self._enqueue, [task_id])
+        if not isinstance(error, AriaClusterError):
+            log.error("work for a task failed", task=task_id, work="copy", again_in=seconds, exc_info=error)
+        else:
+            (log.debug if before else log.info)("copy postponed", task=task_id, reason=error.detail)
+
+    def reset(self, task_id: str) -> None:
+        """Forget the failures of a task, so that it may be tried at once."""
+        self._delays.pop(task_id, None)
+
+    def reset_all(self) -> list[str]:
+        """Forget the failures of all tasks, and return the ids of the tasks that had any."""
+        task_ids = list(self._delays)
+        self._delays.clear()
+        return task_ids
