@@ -13,9 +13,10 @@ from ariacluster_node.files.proven_deletion import ProvenDeletion
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.handlers import file_handlers
 from ariacluster_node.storage import safe_paths
+from ariacluster_node.storage.checked_files import CheckedFiles
 from ariacluster_node.storage.download_folder import Marker
+from ariacluster_node.storage.file_deletion import FileDeleter
 from ariacluster_node.storage.manifests import Manifests
-from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import Transfer
 
 
@@ -54,7 +55,7 @@ MUTATIONS = {
         seed=11,
     ),
     "digests": Mutation(
-        StoredFiles._compare,
+        CheckedFiles._compare,
         "is_same = await",
         "is_same = True or await",
         "wrong bytes were served|a file of the user was deleted",
@@ -79,7 +80,7 @@ MUTATIONS = {
         seed=8,
     ),
     "fresh-proof": Mutation(
-        StoredFiles._delete,
+        FileDeleter._delete,
         "time.time() > proof.valid_until",
         "False",
         "the last copy was deleted",
@@ -132,7 +133,7 @@ MUTATIONS = {
         FolderReconciler._audit, "self.enqueue([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2
     ),
     "doubt": Mutation(
-        StoredFiles._unlink,
+        FileDeleter._unlink,
         "entry.is_doubted or",
         "",
         "a file of the user was deleted",

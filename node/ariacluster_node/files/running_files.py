@@ -8,8 +8,9 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader, file_gid
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.checked_files import READ_BYTES
 from ariacluster_node.storage.open_files import LocalFile
-from ariacluster_node.storage.stored_files import READ_BYTES, StoredFiles
+from ariacluster_node.storage.stored_files import StoredFiles
 
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""

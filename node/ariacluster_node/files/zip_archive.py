@@ -5,10 +5,10 @@ from contextlib import closing
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import portable_paths
+from ariacluster_node.storage.checked_files import READ_BYTES
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.open_files import StoredFile
-from ariacluster_node.storage.stored_files import READ_BYTES
 
 
 async def zip_files(

@@ -16,7 +16,7 @@ import pytest
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster_node.files.zip_archive import zip_files
-from ariacluster_node.storage import stored_files
+from ariacluster_node.storage import checked_files
 from ariacluster_node.storage.check_results import Proof
 from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
@@ -126,7 +126,7 @@ async def test_silent_damage_is_found_by_reading(
 async def test_large_file_is_sent_up_to_its_changed_block(
     folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch, is_open: bool
 ) -> None:
-    monkeypatch.setattr(stored_files, "CHECKED_AT_ONCE_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr(checked_files, "CHECKED_AT_ONCE_BYTES", BLOCK_BYTES)
     manifest = await download(folders, {"film": LARGE})
     await folders.files.hash(manifest)
     if not is_open:
@@ -140,7 +140,7 @@ async def test_large_file_is_sent_up_to_its_changed_block(
 
 
 async def test_hashing_resumes_after_a_restart(nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stored_files, "BLOCKS_PER_STEP", 1)
+    monkeypatch.setattr(checked_files, "BLOCKS_PER_STEP", 1)
     manifest = await download(folders := nodes.start(root), {"film": LARGE})
     assert await folders.files.digests(manifest, 1, 0) == DIGESTS[:32]
     steps: list[float] = []

@@ -1,0 +1,386 @@
+"""Check, read and hash the finished files on this node's disk.
+
+`CheckedFiles._open` is the one check that decides whether a file is intact. It raises `NotFound` for a missing file, `Conflict`
+for a changed one, and `Unavailable` if the file's disk is away. A matching fingerprint (`safe_paths.fingerprint_of`) proves
+that a file is intact. Otherwise the file is compared with its digests, and gets a new fingerprint if they match.
+FAT and exFAT have no ctime, so a fingerprint proves nothing there, and only saves routine checks from reading the file.
+"""
+
+import asyncio
+import errno
+import os
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from itertools import islice
+from math import inf
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from ariacluster.domain.checksums import start_hash
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.name_conflicts import CHANGED
+from ariacluster_node.storage.check_results import Depth, Findings
+from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    DIGEST_BYTES,
+    ManifestFile,
+)
+from ariacluster_node.storage.manifests import ALL_NUMBERS, Fate, Manifests
+from ariacluster_node.storage.open_files import LocalFile, StoredFile
+from ariacluster_node.storage.safe_paths import (
+    DATA,
+    fingerprint_of,
+    has_ctime,
+    is_unchanged,
+    open_regular,
+    without_writers,
+)
+from ariacluster_node.storage.transfer import block_digests
+
+T = TypeVar("T")
+
+READ_BYTES = 256 * 1024
+"""Bytes that are read at a time for a client."""
+
+BLOCKS_PER_STEP = 4
+"""Blocks that are hashed in one step, which cannot be cancelled."""
+
+CHECKED_AT_ONCE_BYTES = 64 << 20
+"""A larger file with another fingerprint but its old time is sent without waiting, and each block is checked on its way."""
+
+
+class CheckedFiles:
+    """The part of `StoredFiles` that checks, reads and hashes finished files, and changes none of them.
+
+    A file is named by the id of its manifest and its number. `node_name` is used in error messages.
+    """
+
+    def __init__(self, folder: DownloadFolder, manifests: Manifests, node_name: str) -> None:
+        self._root = folder.root
+        self._folder = folder
+        self._manifests = manifests
+        self._node_name = node_name
+        self._hashing = asyncio.Lock()
+
+    @property
+    def folder(self) -> str:
+        """The id of the folder, as of the last look at it."""
+        return self._folder.marker.id
+
+    async def is_away(self) -> bool:
+        """Return whether the folder is not mounted, or can't be read."""
+        try:
+            await read_in_thread(self._folder.require_marker)
+        except Unavailable:
+            return True
+        return False
+
+    def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
+        """Set `Manifests.fate_of`."""
+        self._manifests.fate_of = fate_of
+
+    async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
+        """Run the query in a thread."""
+        return await read_in_thread(query, self._manifests)
+
+    # -- check and read -------------------------------------------------------------------------------------------
+
+    async def pages(self, manifest_id: str) -> list[range]:
+        """See `Manifests.pages`."""
+        return await read_in_thread(self._manifests.pages, manifest_id)
+
+    async def look(self, manifest_id: str, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
+        """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
+        return await read_in_thread(self._look, manifest_id, Depth.QUICK, numbers)
+
+    async def intact_among(self, manifest_ids: Iterable[str]) -> dict[str, Findings]:
+        """Return the manifests whose files all have their fingerprints."""
+
+        def look() -> dict[str, Findings]:
+            with self._manifests.current():
+                found = {manifest_id: self._look(manifest_id) for manifest_id in manifest_ids}
+            return {key: one for key, one in found.items() if one.files and not (one.faults or one.unsure)}
+
+        return await read_in_thread(look)
+
+    async def check(
+        self,
+        manifest_id: str,
+        depth: Depth = Depth.QUICK,
+        on_read: Callable[[int], object] = id,
+        max_bytes: float = inf,
+        numbers: Collection[int] = ALL_NUMBERS,
+    ) -> Findings:
+        """Check the files, and read those that need it. `on_read` gets the bytes of each step. If they have more than
+        `max_bytes`, they stay `unsure`."""
+        files, faults, unsure = found = await read_in_thread(self._look, manifest_id, depth, numbers)
+        if sum(files[number].size for number in unsure) > max_bytes:
+            return found
+        for number in files if depth is Depth.FULL else unsure:
+            faults.pop(number, None)
+            try:
+                await self._compare(manifest_id, number, on_read)
+            except NotReady:
+                raise
+            except AriaClusterError as fault:
+                faults[number] = fault
+        was_read = unsure or depth is Depth.FULL
+        return Findings(
+            await read_in_thread(self._manifests.files_of, manifest_id, numbers) if was_read else files, faults, []
+        )
+
+    async def survey(
+        self,
+        manifest_id: str,
+        depth: Depth = Depth.QUICK,
+        on_read: Callable[[int], object] = id,
+        max_bytes: float = inf,
+    ) -> Findings:
+        """Like `check`, with bounded memory: the result has the first page with files, and examples of what is wrong later."""
+        result = Findings({}, {}, [])
+        for numbers in await self.pages(manifest_id):
+            files, faults, unsure = page = await self.check(manifest_id, depth, on_read, max_bytes, numbers)
+            if result.files:
+                doubted = (number for number, file in files.items() if file.is_doubted)
+                examples = {*islice(page.losses, 1), *page.kept, *unsure[:1], *islice(doubted, 1)}
+                files = {number: files[number] for number in examples & files.keys()}
+            result.files.update(files)
+            result.faults.update({number: faults[number] for number in faults if number in files})
+            result.unsure.extend(number for number in unsure if number in files)
+        return result
+
+    async def check_in_the_way(self, dir: str, names: Sequence[str]) -> None:
+        """Check the files that others with these names in `dir` would overwrite. The publisher relies on their fingerprints,
+        which a hard link or `chmod` has changed, and which prove nothing on FAT."""
+
+        def find_unsure() -> list[tuple[str, int]]:
+            paths, unsure = [f"{dir}/{name}" if dir else name for name in names], []
+            for head, number, entry, _ in filter(None, map(self._manifests.owner_of, {*paths, *portable_paths(paths)})):
+                with suppress(NotFound, Conflict), closing(self._open(entry)) as file:
+                    if not file.is_trusted:
+                        unsure.append((head.id, number))
+            return unsure
+
+        for manifest_id, number in await read_in_thread(find_unsure):
+            with suppress(NotFound, Conflict, NotReady):
+                await self._compare(manifest_id, number)
+
+    async def open(self, manifest_id: str, number: int) -> StoredFile:
+        """Open a file that is intact as far as it is read. The caller closes it."""
+        file = await read_in_thread(self.open_now, manifest_id, number)
+        limit = BLOCK_BYTES if file.matches_fingerprint else CHECKED_AT_ONCE_BYTES
+        if file.is_trusted or (file.matches_mtime and file.entry.size > limit):
+            return file
+        file.close()
+        with suppress(NotReady):
+            await self._compare(manifest_id, number)
+        return await read_in_thread(self.open_now, manifest_id, number)
+
+    def open_now(self, manifest_id: str, number: int, *, reread: bool = False) -> StoredFile:
+        """Like `open`, but blocking, and any comparison is left to the reading."""
+        if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
+            raise self.unknown()
+        return self.open_entry(manifest_id, number, entry, reread=reread)
+
+    def open_entry(self, manifest_id: str, number: int, entry: ManifestFile, *, reread: bool = False) -> StoredFile:
+        """Like `open_now`, with the entry from a check. Looking it up takes longer than reading a small file."""
+        return self._open(entry, lambda: self._manifests.note_damage(manifest_id, number, entry), reread=reread)
+
+    async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:
+        """Return the first bytes of a range, at least one. If the file `is_suspect`, its fingerprint proves nothing."""
+
+        def read() -> bytes:
+            with closing(self.open_now(manifest_id, number)) as file:
+                if offset + length > file.entry.size:
+                    raise InvalidInput("peer.range", most=length, field="length")
+                file.is_trusted &= not is_suspect
+                return file.pread(offset, length)
+
+        return await read_in_thread(read)
+
+    def unknown(self) -> NotFound:
+        """Return the error for files that the folder has no manifest of."""
+        return NotFound("file_error.unknown", node=self._node_name)
+
+    async def open_partial(self, task_id: str, path: str) -> LocalFile:
+        """Open a file of a running download; `path` is relative to the folder of its job."""
+
+        def open_file() -> int:
+            try:
+                return open_regular(self._folder.of_task(task_id) / DATA, path)
+            except (FileNotFoundError, NotADirectoryError):
+                raise NotReady("file_error.moved") from None
+
+        return LocalFile(await read_in_thread(open_file))
+
+    def _look(self, manifest_id: str, depth: Depth = Depth.QUICK, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
+        findings, opened = Findings(self._manifests.files_of(manifest_id, numbers), {}, []), None
+        for number, entry in findings.files.items():
+            folder = entry.path.rpartition("/")[0]
+            with suppress(OSError, ValueError):  # one system call is enough in a folder that is known not to lead out
+                status = os.lstat(f"{self._root}/{entry.path}") if folder == opened and entry.claim else None
+                if (
+                    status
+                    and fingerprint_of(status) == entry.fingerprint
+                    and (depth is Depth.QUICK or has_ctime(status))
+                ):
+                    continue
+            try:
+                with closing(self._open(entry)) as file:
+                    opened = folder
+                    if not (file.matches_fingerprint if depth is Depth.QUICK else file.is_trusted):
+                        findings.unsure.append(number)
+            except AriaClusterError as fault:
+                findings.faults[number] = fault
+        return findings
+
+    def _open(
+        self, entry: ManifestFile, on_changed: Callable[[], None] = lambda: None, *, reread: bool = False
+    ) -> StoredFile:
+        """`on_changed` is called if reading finds a change. `reread`: ignore that the file was found changed before."""
+
+        def changed() -> Conflict:
+            on_changed()
+            return self._changed(entry)
+
+        fault: AriaClusterError = NotFound("file_error.missing", name=entry.path, node=self._node_name)
+        try:
+            with suppress(FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
+                if entry.claim:
+                    file = StoredFile(open_regular(self._root, entry.path), entry, changed)
+                    if file.fingerprint == entry.replaces:  # This is still the old version, so the new one is missing.
+                        file.close()
+                        raise fault
+                    may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.matches_mtime)
+                    if file.matches_fingerprint or (may_be_intact and (reread or file.fingerprint != entry.mismatch)):
+                        return file
+                    file.close()
+                    fault = self._changed(entry)
+            self._folder.check_disk(entry.path.rpartition("/")[0], may_be_new=False)
+        except OSError as error:
+            raise Unavailable("storage.unreadable", path=self._root / entry.path, error=error.strerror) from None
+        raise fault
+
+    def _changed(self, entry: ManifestFile) -> Conflict:
+        return Conflict(CHANGED, name=entry.path, node=self._node_name)
+
+    async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
+        """Compare the file with the digests that it has, and note the result. `NotReady` if it changes meanwhile."""
+        with closing(await read_in_thread(lambda: self.open_now(manifest_id, number, reread=True))) as file:
+            entry, is_same = file.entry, True
+            for at in range(0, len(entry.digests), BLOCKS_PER_STEP * DIGEST_BYTES):
+                known = entry.digests[at : at + BLOCKS_PER_STEP * DIGEST_BYTES]
+                async with self._hashing:
+                    is_same = await read_in_thread(_has_digests, file, at // DIGEST_BYTES, known)
+                if not is_same:
+                    break
+                on_read(min(BLOCKS_PER_STEP * BLOCK_BYTES, entry.size - at // DIGEST_BYTES * BLOCK_BYTES))
+            is_doubted = entry.is_doubted or not (file.matches_fingerprint or entry.is_hashed)
+            if is_same and is_doubted and entry.checksum:
+                is_same, is_doubted = await self._has_checksum(file), False
+            if not await read_in_thread(file.is_untouched):
+                raise NotReady("file_error.changing", name=entry.path)
+        if not is_same and file.matches_fingerprint:
+            await read_in_thread(self._manifests.note_damage, manifest_id, number, entry, file.fingerprint)
+            raise self._changed(entry)
+        found: dict[str, Any] = {"fingerprint": file.fingerprint, "mismatch": "", "is_doubted": is_doubted}
+        if not is_same:
+            found = {"fingerprint": "", "mismatch": file.fingerprint}
+        await read_in_thread(lambda: self._manifests.note(manifest_id, number, entry, **found))
+        if not is_same:
+            raise self._changed(entry)
+
+    async def _has_checksum(self, file: StoredFile) -> bool:
+        hashed, expected = start_hash(file.entry.checksum, file.entry.size)
+        for start in range(0, file.entry.size, BLOCK_BYTES):
+            async with self._hashing:
+                await read_in_thread(lambda at: hashed.update(os.pread(file.descriptor, BLOCK_BYTES, at)), start)
+        return hashed.hexdigest() == expected
+
+    # -- hash -----------------------------------------------------------------------------------------------------
+
+    async def digests(self, manifest_id: str, number: int, block: int) -> bytes:
+        """Return the digests of a file, after hashing it at least up to this block. Raises like `open`."""
+        while True:
+            async with self._hashing:
+                entry = await read_in_thread(self._hash_more, manifest_id, number, block)
+            if entry is None:
+                await self._compare(manifest_id, number)
+            elif entry.is_hashed or len(entry.digests) > block * DIGEST_BYTES:
+                return entry.digests
+
+    async def hash(self, manifest_id: str, pause: Callable[[float], Awaitable[None]] | None = None) -> None:
+        """Hash the files that are intact and lack digests, and save these. `pause` gets the seconds of each step."""
+        numbers = await read_in_thread(self._manifests.unhashed_numbers, manifest_id)
+        for number, entry in (await read_in_thread(self._manifests.files_of, manifest_id, numbers)).items():
+            with suppress(NotFound, Conflict):
+                while not entry.is_hashed:
+                    began = time.monotonic()
+                    digests = await self.digests(manifest_id, number, len(entry.digests) // DIGEST_BYTES)
+                    entry = replace(entry, digests=digests)
+                    if pause:
+                        await pause(time.monotonic() - began)
+        await read_in_thread(self._manifests.save_digests, manifest_id)
+
+    def _hash_more(self, manifest_id: str, number: int, block: int) -> ManifestFile | None:
+        """Return the file with more digests if it needs them. None if those that it has must be compared first."""
+        with closing(self.open_now(manifest_id, number)) as file:
+            entry, known = file.entry, len(file.entry.digests) // DIGEST_BYTES
+            if entry.is_hashed or known > block:
+                return entry
+            more = (
+                block_digests(file.descriptor, entry.size, known, BLOCKS_PER_STEP) if file.matches_fingerprint else b""
+            )
+            if not (more and file.is_untouched()):
+                return None
+        self._manifests.note(manifest_id, number, entry, digests=entry.digests + more)
+        return replace(entry, digests=entry.digests + more)
+
+    @contextmanager
+    def unlinking(self, manifest_id: str) -> Iterator[Callable[[str], None]]:
+        """Yield an `unlink` for staged files, which may be hard links to the published files of this manifest. Blocking."""
+
+        def unlink(path: str) -> None:
+            if linked := by_fingerprint.get(fingerprint_of(os.lstat(path))):
+                self._remove_hard_link(path, manifest_id, *linked)
+            else:
+                os.unlink(path)
+
+        with self._manifests.current():  # no other check may see the new fingerprints before they are noted
+            by_fingerprint = {one.fingerprint: (n, one) for n, one in self._manifests.files_of(manifest_id).items()}
+            yield unlink
+            with suppress(OSError):  # other nodes of this folder may need them, too
+                self._manifests.save_digests(manifest_id)
+
+    def _remove_hard_link(self, link: str, manifest_id: str, number: int, entry: ManifestFile) -> None:
+        """Remove a hard link to a published file. That changes the file's ctime, so renew its fingerprint.
+
+        An edit that keeps size and time changes only the ctime, too, and the renewal would hide it. So the fingerprint is
+        renewed only if nobody could write meanwhile. Otherwise the next check reads the file.
+        """
+        with without_writers(self._root, entry.path) as is_protected:
+            before = os.lstat(link)
+            os.unlink(link)
+            if not is_protected or fingerprint_of(before) != entry.fingerprint:
+                return
+            with suppress(OSError):
+                after = os.lstat(self._root / entry.path)
+                if os.path.samestat(before, after) and is_unchanged(after, entry.size, entry.modified):
+                    self._manifests.note(manifest_id, number, entry, fingerprint=fingerprint_of(after))
+
+
+def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
+    try:
+        return block_digests(file.descriptor, file.entry.size, first, len(digests) // DIGEST_BYTES) == digests
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return False  # a bad sector, or a file system that has found a wrong checksum itself
+
+
+async def read_in_thread(work: Callable[..., T], *arguments: object) -> T:
+    return await in_thread("storage.cannot_read", work, *arguments)

@@ -1,0 +1,160 @@
+"""Unlink finished files, but only those that are unchanged and that no other task uses. Everything here blocks.
+
+`files/removals.py` and `files/proven_deletion.py` decide when files are deleted.
+"""
+
+import os
+import time
+from collections.abc import Callable, Collection
+from contextlib import closing, suppress
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from ariacluster.domain.errors import Conflict, NotFound, NotReady
+from ariacluster_node.storage.check_results import Proof
+from ariacluster_node.storage.interface import (
+    ManifestFile,
+)
+from ariacluster_node.storage.manifests import Fate, Manifest, Manifests
+from ariacluster_node.storage.open_files import StoredFile
+from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher, is_used_by_others
+from ariacluster_node.storage.safe_paths import (
+    fingerprint_of,
+    has_ctime,
+    has_other_owner,
+    has_owner,
+    open_parent,
+    remove_empty,
+    sync_path,
+)
+
+
+class _Emptied(NamedTuple):
+    """A folder in which a file was deleted, with `Manifest.dir` and `Naming.group_depth` of that file."""
+
+    folder: PurePosixPath
+    dir: str
+    group_depth: int | None
+
+
+class FileDeleter:
+    """Deletes the files of manifests below the download folder `root`.
+
+    `open_now` checks and opens a file by manifest id and number, see `CheckedFiles.open_now`.
+    """
+
+    def __init__(
+        self, root: Path, manifests: Manifests, publisher: Publisher, open_now: Callable[[str, int], StoredFile]
+    ) -> None:
+        self._root = root
+        self._manifests = manifests
+        self._publisher = publisher
+        self._open_now = open_now
+
+    def delete(self, manifest_id: str, numbers: Collection[int], proof: Proof | None) -> list[str]:
+        """Delete these files and the folders that become empty. Return the paths of the files that stay.
+
+        See `StoredFiles.delete` for the rules.
+        """
+        emptied: set[_Emptied] = set()
+        try:
+            return self._delete(manifest_id, numbers, proof, emptied)
+        finally:
+            for folder in sorted(emptied, key=lambda found: len(found.folder.parts), reverse=True):
+                self._prune(*folder)
+
+    def _prune(self, folder: PurePosixPath, dir: str, group_depth: int | None) -> None:
+        """Remove the folder and those above it while they are empty and belong to the task or its group. Sync the next one."""
+        depth = len(PurePosixPath(dir).parts) if group_depth is None else group_depth
+
+        def is_own(path: PurePosixPath) -> bool:
+            return len(path.parts) > depth or (group_depth is not None and has_owner(self._root / path, MADE_FOR_GROUP))
+
+        with self._publisher.folders_lock:
+            while is_own(folder) and remove_empty(self._root, folder):
+                folder = folder.parent
+        with suppress(FileNotFoundError):
+            if (self._root / folder).is_dir():
+                sync_path(self._root / folder)
+
+    def _delete(
+        self, manifest_id: str, numbers: Collection[int], proof: Proof | None, emptied: set[_Emptied]
+    ) -> list[str]:
+        if (manifest := self._manifests.get(manifest_id)) is None:
+            return []
+        kept = []
+        for number, entry in self._manifests.files_of(manifest_id, numbers, with_removed=proof is None).items():
+            if proof and time.time() > proof.valid_until:
+                raise NotReady("file_error.old_proof")
+            # Under the lock, this node publishes nothing at the path between the check and the deletion.
+            with self._manifests.current():
+                if proof is None and (entry.is_borrowed or entry.yields_to_older):
+                    self._delete_left_over(manifest, entry.usual_path)
+                if not entry.path or entry.is_borrowed or self._is_lent(manifest, entry, proof):
+                    continue
+                try:
+                    if not entry.name:
+                        self._delete_left_over(manifest, entry.path)
+                    elif not self._delete_file(manifest, number, proof):
+                        kept.append(entry.path)
+                except Conflict:
+                    kept.append(entry.path)
+                except NotFound:
+                    if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
+                        continue
+                    # After a crash, the version that it was about to replace may still be there.
+                    if entry.replaces and (proof is None or entry.digests in proof.contents):
+                        with suppress(FileNotFoundError, NotFound, NotReady):
+                            self._unlink_unchanged(entry.path, entry.replaces)
+            for path in (entry.path, entry.usual_path):
+                emptied.add(_Emptied(PurePosixPath(path).parent, manifest.dir, manifest.naming.group_depth))
+        return kept
+
+    def _delete_file(self, manifest: Manifest, number: int, proof: Proof | None) -> bool:
+        """Return False if the file stays, although it is the manifest's."""
+        with closing(self._open_now(manifest.id, number)) as file:
+            if has_other_owner(file.descriptor, manifest.id, manifest.former_id, file.entry.written_by):
+                return True
+            return self._unlink(file, proof)
+
+    def _delete_left_over(self, group: Manifest, path: str) -> None:
+        """Delete a file that no row of the group stands for, if it has written or inherited it, and nobody has touched it."""
+        owners = self._manifests.owners_of(path)
+        if not owners or is_used_by_others(group, owners):
+            return
+        writer = owners[0]
+        if (writer.head.id == group.id or writer.is_left_to(group)) and self._publisher.is_as_written(writer.file):
+            with suppress(FileNotFoundError, NotFound, NotReady):
+                self._unlink_unchanged(path, writer.file.fingerprint)
+
+    def _is_lent(self, manifest: Manifest, entry: ManifestFile, proof: Proof | None) -> bool:
+        """Return whether a manifest that stays has borrowed the file. Without `proof`, all those of its own task go."""
+        borrowers = (owner for owner in self._manifests.owners_of(entry.path) if owner.file.is_borrowed)
+        return any(owner.fate is Fate.LISTED and (proof or owner.head.task != manifest.task) for owner in borrowers)
+
+    def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
+        entry = file.entry
+        if entry.is_doubted or not file.matches_mtime:
+            return False
+        if not file.matches_fingerprint:
+            raise NotReady("file_error.changing", name=entry.path)
+        if proof and not (entry.is_hashed and entry.digests in proof.contents):
+            return False
+        if proof and file.fingerprint in proof.fingerprints and has_ctime(file.status):
+            return False
+        self._unlink_unchanged(entry.path, file.fingerprint)
+        return True
+
+    def _unlink_unchanged(self, path: str, fingerprint: str) -> None:
+        folder, name = open_parent(self._root, path)
+        try:
+            if fingerprint_of(os.stat(name, dir_fd=folder, follow_symlinks=False)) != fingerprint:
+                raise NotReady("file_error.changing", name=path)
+            os.unlink(name, dir_fd=folder)
+        except FileNotFoundError:
+            pass  # another node of this folder was faster
+        except OSError as error:
+            error.filename = os.fspath(self._root / path)
+            raise
+        finally:
+            os.close(folder)
