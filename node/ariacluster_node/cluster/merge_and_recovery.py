@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from itertools import islice
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -90,6 +91,20 @@ _EXCLUSIONS = (*_LOCKOUTS, "join.removed", "join.wrong_secret")
 """The refusals which mean that this node is no longer a member."""
 
 
+class _Move(NamedTuple):
+    """The circumstances of this node's next move to another cluster."""
+
+    is_alone: bool = False
+    """Whether this node leaves the other members behind."""
+    is_recovery: bool = False
+    """Whether this node has created the target cluster with `recover`, to replace its old cluster."""
+    decided_under: Access | None = None
+    """The members and the lock when this node decided to move. If they change before the move, the move is called off.
+
+    None if the owner has ordered the move, which then happens in any case.
+    """
+
+
 class ClusterMerge:
     """Decides whether this node moves to another cluster, and takes its state there."""
 
@@ -126,11 +141,7 @@ class ClusterMerge:
         """The codes of `--join` that are yet to be tried, by address."""
         if local_node.membership is None:
             self._invitations.clear()  # the bootstrap uses them
-        self._moves_alone = False
-        self._recovered = ""
-        """The fingerprint of the cluster that `recover` has created."""
-        self._decided_under: Access | None = None
-        """The members and the lock at the time when this node began to look for its target."""
+        self._move = _Move()
 
     # -- find the target ------------------------------------------------------------------------------------------
 
@@ -138,11 +149,13 @@ class ClusterMerge:
         """Wait until this node has to leave its cluster. Return the membership in the next one."""
         self._target = asyncio.get_running_loop().create_future()
         self._others_seen_at = self._leaderless_since = None
-        self._local_node.leaving = self._moves_alone = False
+        self._local_node.leaving = False
+        self._move = _Move()
         while not self._target.done():
             access = self._local_node.access
             if (into := await self._find_target()) and not self._target.done():
-                self._decided_under = None if self._moves_alone else access  # an invitation is the owner's decision
+                if not self._move.is_alone:  # A move by invitation is the owner's decision, and is never called off.
+                    self._move = self._move._replace(decided_under=access)
                 self._target.set_result(into)
             await asyncio.wait({self._target}, timeout=until_next(POLL_INTERVAL_S))
         return self._target.result()
@@ -196,7 +209,8 @@ class ClusterMerge:
                 continue
             del self._invitations[api_address]
             if into.cluster_id != own.cluster_id:
-                self._local_node.leaving = self._moves_alone = True
+                self._local_node.leaving = True
+                self._move = self._move._replace(is_alone=True)
                 return into
             self._local_node.learn(into)
         return None
@@ -421,8 +435,8 @@ class ClusterMerge:
         """Move to a cluster that has admitted this node, without the other members. Returns once this node has moved."""
         if self._target is None or self._target.done() or into.cluster_id == self._local_node.cluster_id:
             raise NotReady("merge.not_ready")
-        self._local_node.leaving = self._moves_alone = True
-        self._decided_under = None
+        self._local_node.leaving = True
+        self._move = _Move(is_alone=True)
         self._merged.clear()
         self._target.set_result(into)
         await self._wait_until_merged()
@@ -456,7 +470,7 @@ class ClusterMerge:
         )
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
-        self._decided_under, self._recovered = self._local_node.access, into.fingerprint
+        self._move = self._move._replace(is_recovery=True, decided_under=self._local_node.access)
         self._target.set_result(into)
         await self._wait_until_merged()
 
@@ -492,13 +506,14 @@ class ClusterMerge:
 
         The node stays if the lock or the members have changed since it decided to move. Otherwise a stranger who delays an
         answer could lead it out of a cluster that has just been locked."""
-        if self._replica.committed.successor is None and self._decided_under not in (None, self._local_node.access):
+        has_access_changed = self._move.decided_under not in (None, self._local_node.access)
+        if self._replica.committed.successor is None and has_access_changed:
             log.info("move called off", cluster=into.cluster_id)
             self._replica.clear()  # the next consensus replays the log
             return
         left = self._local_node.membership
         assert left is not None
-        version = None if self._moves_alone else self._local_node.access.version
+        version = None if self._move.is_alone else self._local_node.access.version
         predecessors = left.predecessors | {left.cluster_id: version}
         into = msgspec.structs.replace(into, predecessors=predecessors)
         await self._data_folder.save_pending_import(await self._export_state(left, into))
@@ -512,15 +527,13 @@ class ClusterMerge:
         """Return the cluster state with its secrets encrypted for the new cluster."""
         taken = snapshot.take(await self._pack(into))
         # The state lacks the removals that this node has only heard of.
-        trusted = [self._local_node.member.id] if self._moves_alone else self._local_node.access.certificates
-        if self._moves_alone or self._local_node.access.lock:
+        trusted = [self._local_node.member.id] if self._move.is_alone else self._local_node.access.certificates
+        if self._move.is_alone or self._local_node.access.lock:
             taken = msgspec.structs.replace(taken, members={n: m for n, m in taken.members.items() if n in trusted})
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         # The members that stay behind can still merge their cluster later.
-        source = f"{left.cluster_id}/{self._local_node.member.name}" if self._moves_alone else left.cluster_id
-        return PendingImport(
-            source=source, target=into.cluster_id, chunks=chunks, recovers=into.fingerprint == self._recovered
-        )
+        source = f"{left.cluster_id}/{self._local_node.member.name}" if self._move.is_alone else left.cluster_id
+        return PendingImport(source=source, target=into.cluster_id, chunks=chunks, recovers=self._move.is_recovery)
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
         return list(log_codec.encode_snapshot(self._credentials.reencrypt(taken, old, new)))
@@ -533,20 +546,26 @@ class ClusterMerge:
             state = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same state, so one import is enough. After a recovery they differ.
             if state.successor is None or not self._replica.committed.merged_clusters.get(pending_import.source):
-                await self._import_saved(state, pending_import.source, recovers=pending_import.recovers)
+                await self._import_saved(state, pending_import.source, created_target=pending_import.recovers)
             await self._data_folder.drop_pending_import()
             log.info("state imported", tasks=len(state.tasks), source=pending_import.source)
         self._replica.import_done = True
         self._merged.set()
 
-    async def _import_saved(self, state: ClusterState, source: str, *, recovers: bool = False) -> None:
+    async def _import_saved(self, state: ClusterState, source: str, *, created_target: bool = False) -> None:
+        """Propose the tasks, members and settings of `state`, which this node has brought from the cluster `source`.
+
+        `created_target` says that this node has run the recovery itself. A locked cluster trusts the state of that node, and a
+        state with the same lock. Any other state may have been changed by strangers, so its import is restricted.
+        """
         own = self._local_node.membership
-        recovered = own is not None and own.recovered_from == source
+        replaces_source = own is not None and own.recovered_from == source
         lock = self._replica.committed.lock
-        if lock and not (recovers or (state.lock and state.lock.signing_key == lock.signing_key)):
-            shared_until = own.created_at if own and recovered else 0
+        has_same_lock = lock and state.lock and state.lock.signing_key == lock.signing_key
+        if lock and not (created_target or has_same_lock):
+            shared_until = own.created_at if own and replaces_source else 0
             state = await asyncio.to_thread(restrict_import, state, self._replica.committed.tasks, shared_until)
-        commands = export_commands(state, source, recovered=recovered, recovers=recovers)
+        commands = export_commands(state, source, replaces_source=replaces_source, recovers=created_target)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
 

@@ -192,18 +192,20 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
 
 
 def export_commands(
-    state: ClusterState, cluster_id: str, *, recovered: bool = False, recovers: bool = False
+    state: ClusterState, cluster_id: str, *, replaces_source: bool = False, recovers: bool = False
 ) -> Iterator[Command]:
     """Return the commands that import the whole state of the cluster `cluster_id` into another
-    cluster. `recovered`: that one replaces it, and continues its history. `recovers`: see `ImportMember`.
+    cluster. `replaces_source`: that one replaces it, and continues its history. `recovers`: see `ImportMember`.
 
     Proposing them again, also by another member, changes nothing. Members come first, because tasks refer to them; the
     `RecordMerge` commands come last, because they say that everything is there.
     """
     yield from (ImportMember(member, cluster_id, recovers) for member in state.members.values())
     yield from map(ImportRemovedMember, state.removed_members.values())
-    yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None, state.setting_owners)
-    if recovered:
+    yield ImportCluster(
+        cluster_id, state.settings, state.history.seq if replaces_source else None, state.setting_owners
+    )
+    if replaces_source:
         # Imported tasks get new numbers, so `seqs` would name the wrong ones.
         events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(state.history.entries))
         while entries := tuple(islice(events, EVENTS_PER_COMMAND)):

@@ -145,7 +145,7 @@ async def test_owners_of_settings_survive_a_snapshot_and_a_recovery_but_no_merge
 ) -> None:
     await owner.update_settings(SettingsPatch(deliver_to="beta"))
     restored, into = snapshot.restore(snapshot.parts(snapshot.take(api.node.replica.state))), CopyCluster("a")
-    into.apply(*export_commands(restored, "old", recovered=recovered))
+    into.apply(*export_commands(restored, "old", replaces_source=recovered))
     assert (into.state.settings.deliver_to, unowned_settings(into.state)) == ("beta", unowned)
 
 

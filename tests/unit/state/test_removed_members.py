@@ -192,7 +192,7 @@ def test_lost_group_is_back_with_the_disk_of_its_keeper() -> None:
 def test_removed_node_keeps_its_name_in_a_snapshot_and_in_a_recovered_cluster() -> None:
     cluster, recovered = with_nas(), CopyCluster("a")
     remove(cluster, "n", "b")
-    recovered.apply(*export_commands(cluster.state, "old", recovered=True))
+    recovered.apply(*export_commands(cluster.state, "old", replaces_source=True))
     for state in (cluster.state, snapshot.restore(snapshot.parts(snapshot.take(cluster.state))), recovered.state):
         assert (state.name_of("n"), state.removed_members["n"].deliver_to) == ("nas", "b")
 
@@ -201,7 +201,7 @@ def test_node_that_follows_a_recovery_brings_no_removed_one_back() -> None:
     cluster, outdated = with_nas(), with_nas()
     cluster.apply(c.RecordMerge("old"))
     remove(cluster, "n", "b")
-    cluster.apply(*export_commands(outdated.state, "old", recovered=True))
+    cluster.apply(*export_commands(outdated.state, "old", replaces_source=True))
     assert "n" not in cluster.state.members
 
 
