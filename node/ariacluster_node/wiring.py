@@ -37,6 +37,7 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
 from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
@@ -302,6 +303,7 @@ class Wiring:
             is_temporary=adapters.is_temporary,
             expects_lock=any([settings.password, settings.join_secret, *settings.join_codes.values()]),
         )
+        self.invitations = Invitations(self.local_node, replica, clock)
         self.join_requests = JoinRequests(self.local_node, replica, self.discovered, clock, settings.join_secret)
         self.home_networks = HomeNetworks(
             self.local_node,
@@ -499,10 +501,11 @@ class Wiring:
             cluster_status=self.cluster_status,
             replica=replica,
             local_node=local_node,
+            invitations=self.invitations,
             join_requests=self.join_requests,
             cluster_merge=self.cluster_merge,
             manual_join=ManualJoin(
-                local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.join_requests
+                local_node, replica, self.discovered, self.bootstrap, self.cluster_merge, self.invitations
             ),
             home_networks=self.home_networks,
             status_reporter=self.status_reporter,

@@ -49,7 +49,7 @@ async def join(request: web.Request) -> web.Response:
 @routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", cluster_resources.InvitationResource)
 async def invite(request: web.Request) -> web.Response:
     services = await write_services(request)
-    return json_response(await services.join_requests.invite())
+    return json_response(await services.invitations.create())
 
 
 @routes.operation(

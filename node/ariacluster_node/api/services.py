@@ -6,6 +6,7 @@ from aiohttp import web
 
 from ariacluster_node.api.request_parsing import bool_param
 from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.manual_join import ManualJoin
@@ -44,6 +45,7 @@ class Services:
     cluster_status: ClusterStatus
     replica: Replica
     local_node: LocalNode
+    invitations: Invitations
     join_requests: JoinRequests
     cluster_merge: ClusterMerge
     manual_join: ManualJoin

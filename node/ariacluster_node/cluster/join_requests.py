@@ -1,31 +1,22 @@
-"""Answer the nodes that ask to join, and invite new ones. `bootstrap.py` is the other side."""
-
-import secrets
-import shlex
-from datetime import UTC, datetime
+"""Answer the nodes that ask to join, and check their invitations or join secret. `bootstrap.py` is the side that asks."""
 
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, Forbidden, NoLeader, NotReady, UnknownOutcome, by_code
 from ariacluster.domain.member import Member
-from ariacluster.node_settings import Settings
-from ariacluster.protocol.cluster_resources import InvitationResource
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.peers.mutual_tls import is_signed_by
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
-from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Invite
+from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit
 from ariacluster_node.state.handlers.member_handlers import check_admission
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
 ADMISSION_TIMEOUT_S = 1.5
 """Time for the majority to confirm an admission: longer than an election, shorter than the other node waits."""
-
-INVITATION_MS = 3_600_000
-"""Time for which an invitation is valid: enough to install the program on the new machine."""
 
 
 class JoinRequests:
@@ -39,17 +30,6 @@ class JoinRequests:
         self._discovered = discovered
         self._clock = clock
         self._secret_key = join_key(join_secret)
-
-    async def invite(self) -> InvitationResource:
-        """Create an invitation for one node. The cluster stores only its key, so the code can't be shown again."""
-        code, expires_at = secrets.token_hex(12), self._clock.now() + INVITATION_MS
-        await self._replica.change(Invite(join_key(code), expires_at))
-        command = ["ariacluster", "join", f"{self._local_node.member.api_address}/{code}"]
-        if self._local_node.cluster_name != Settings().cluster:
-            command += ["--cluster", self._local_node.cluster_name]
-        return InvitationResource(
-            command=shlex.join(command), code=code, expires_at=datetime.fromtimestamp(expires_at / 1000, UTC)
-        )
 
     async def answer(self, request: JoinRequest) -> JoinResponse:
         """Return what a node needs to connect as a learner, once it is a member.

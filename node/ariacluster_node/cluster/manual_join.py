@@ -22,7 +22,7 @@ from ariacluster.protocol.joining import JoinResource
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import LISTEN_S, POLL_INTERVAL_S, Bootstrap
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.join_requests import JoinRequests
+from ariacluster_node.cluster.invitations import Invitations
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import MERGE_TIMEOUT_S, ClusterMerge
 from ariacluster_node.peers.node_info import NodeInfo
@@ -45,14 +45,14 @@ class ManualJoin:
         discovered: DiscoveredNodes,
         bootstrap: Bootstrap,
         cluster_merge: ClusterMerge,
-        join_requests: JoinRequests,
+        invitations: Invitations,
     ) -> None:
         self._local_node = local_node
         self._replica = replica
         self._discovered = discovered
         self._bootstrap = bootstrap
         self._cluster_merge = cluster_merge
-        self._join_requests = join_requests
+        self._invitations = invitations
 
     async def join(self, target: str, confirm: str) -> JoinResource:
         """Join the cluster of `target`, or return what the user has to do first; see `JoinBody` and `JoinResource`.
@@ -162,7 +162,7 @@ class ManualJoin:
         own = self._local_node.announcement()
         if own.standalone:
             raise Conflict("join.no_majority", node=own.node_name)
-        command = (await self._join_requests.invite()).command if own.locked else cluster_choice.join_command(own)
+        command = (await self._invitations.create()).command if own.locked else cluster_choice.join_command(own)
         reason = "join.other_is_open" if own.locked and not other.locked else "join.other_is_smaller"
         sentences = [message(reason, nodes=self._names_in(other)), message("join.run_there", node=other.node_name)]
         return _resource("elsewhere", sentences, command=command, machine=other.node_name)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import ConfigError, Conflict, Forbidden, NotReady
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster_node.cluster.join_requests import INVITATION_MS
+from ariacluster_node.cluster.invitations import INVITATION_MS
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S
 from ariacluster_node.peers.node_info import JoinResponse
 from ariacluster_node.peers.passwords import create_lock, verify_password
@@ -61,7 +61,7 @@ async def join(world: World, name: str, invitation: str, **settings: Any) -> Sit
 
 
 async def invite(node: SiteNode) -> str:
-    return (await node.join_requests.invite()).command.split()[-1]
+    return (await node.invitations.create()).command.split()[-1]
 
 
 async def test_invited_node_has_the_lock_before_its_log(world: World, locked: SiteNode) -> None:
@@ -96,7 +96,7 @@ async def test_lock_ends_earlier_invitations(world: World) -> None:
 
 
 async def test_proof_and_signature_are_worthless_to_others(locked: SiteNode) -> None:
-    code, server = (await locked.join_requests.invite()).code, locked.me.certificate
+    code, server = (await locked.invitations.create()).code, locked.me.certificate
     invited, thief = member_named("a"), member_named("x")
     for_thief = join_request(invited, thief.certificate, secret=code, invited=True)
     genuine = join_request(invited, server, secret=code, invited=True)
@@ -236,14 +236,14 @@ async def test_recovery_is_followed_unless_it_missed_the_lock(
 
 async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: SiteNode) -> None:
     one, other = await world.node("a", ALONE), await world.node("b", ALONE)
-    code, old_state = (await locked.join_requests.invite()).code, one.replica.state
+    code, old_state = (await locked.invitations.create()).code, one.replica.state
     async with background_tasks(world.lives(one), world.lives(other), world.lives(locked)):
         await until(lambda: locked.cluster_merge._target is not None)
         with pytest.raises(Conflict, match="is locked"):
             await one.cluster_merge.merge(GROWN)
         with pytest.raises(Conflict, match="have just changed"):
             await one.cluster_merge.merge(GROWN, code, one.local_node.access.version - 1)
-        for other_code, reason in (("", "only by invitation"), ((await one.join_requests.invite()).code, "is open")):
+        for other_code, reason in (("", "only by invitation"), ((await one.invitations.create()).code, "is open")):
             with pytest.raises(Conflict, match=reason):
                 await locked.cluster_merge.merge(ALONE, other_code)
         await one.cluster_merge.merge(GROWN, code)
@@ -331,7 +331,7 @@ async def test_listed_node_brings_members_only_with_a_code(world: World, locked:
     await admit(node, "offline")
     async with background_tasks(world.lives(node)):
         await until(lambda: node.cluster_merge._target is not None)
-        await node.cluster_merge.merge(GROWN, (await locked.join_requests.invite()).code if has_code else "")
+        await node.cluster_merge.merge(GROWN, (await locked.invitations.create()).code if has_code else "")
     assert (member_named("x").id in locked.replica.state.members) == has_code
     assert member_named("offline").id not in locked.replica.state.members
 

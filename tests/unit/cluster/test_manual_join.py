@@ -115,7 +115,7 @@ async def test_cluster_with_fewer_nodes_moves_and_the_other_names_the_machine(wo
     trial = await world.node("t", ALONE, created_at=1)
     await trial.replica.propose([*finished_downloads(20), UpdateSettings(ClusterSettings(min_free=5))])
     async with running(world):
-        for target in ("", "t", (await trial.join_requests.invite()).command):
+        for target in ("", "t", (await trial.invitations.create()).command):
             answer = await ask(nas, target)
             assert (answer.outcome, answer.machine, answer.command) == ("elsewhere", "t", "ariacluster join n")
         assert "`ariacluster join n` on t" in nas.cluster_status.status().problems[0]
@@ -153,7 +153,7 @@ async def test_yes_does_not_cover_a_node_that_has_joined_since_the_question(worl
     nas, laptop = await lock(await world.node("n", GROWN)), await world.node("l", ALONE)
     await laptop.replica.change(Submit(T, SPEC))
     async with running(world):
-        invitation = (await nas.join_requests.invite()).command
+        invitation = (await nas.invitations.create()).command
         question = await ask(laptop, invitation)
         await admit(laptop, "stranger")
         with pytest.raises(Conflict, match="have just changed"):
@@ -168,7 +168,7 @@ async def test_node_that_waits_outside_a_locked_cluster_takes_an_invitation(worl
     await until(lambda: "needs_invitation" in new.bootstrap.waiting_for)
     with pytest.raises(Forbidden, match="code is wrong"):
         await ask(new, f"n/{'0' * 24}")
-    joining = asyncio.create_task(ask(new, (await nas.join_requests.invite()).command))
+    joining = asyncio.create_task(ask(new, (await nas.invitations.create()).command))
     assert (await search).cluster_id == GROWN
     await world.start(new)
     await new.local_node.register()
@@ -182,7 +182,7 @@ async def test_node_without_a_majority_moves_alone(world: World) -> None:
     await laptop.replica.change(Submit(T, SPEC))
     world.clusters[ALONE].depose()
     async with running(world):
-        assert "d stays behind" in await join(laptop, (await nas.join_requests.invite()).command)
+        assert "d stays behind" in await join(laptop, (await nas.invitations.create()).command)
     assert T in nas.replica.state.tasks and dead.me.id not in nas.replica.state.members
 
 
@@ -192,13 +192,13 @@ async def test_only_an_invitation_leads_back_to_a_former_cluster(world: World) -
     async with running(world):
         with pytest.raises(Conflict, match="needs an invitation"):
             await ask(node, "f")
-        await join(node, (await former.join_requests.invite()).command)
+        await join(node, (await former.invitations.create()).command)
     assert belongs(node) == GROWN
 
 
 async def test_machine_that_was_taken_for_dead_is_told_to_join_the_recovered_cluster(world: World) -> None:
     nas = await lock(await world.node("n", ALONE))
-    await admit(nas, "x", secret=(await nas.join_requests.invite()).code, invited=True)
+    await admit(nas, "x", secret=(await nas.invitations.create()).code, invited=True)
     laptop = await lock(await world.node("l", GROWN, created_at=9, was=ALONE))
     await world.announce(laptop)
     nas.cluster_merge._mark_unproven((laptop.local_node.announcement(),))

@@ -1,0 +1,45 @@
+"""Create invitations: codes with which one new node can join a locked cluster.
+
+The new node proves that it knows the code (`join_proofs.py`), a member checks the proof (`join_requests.py`), and the command
+`Admit` uses the invitation up (`state/cluster_commands.py`).
+"""
+
+import secrets
+import shlex
+from datetime import UTC, datetime
+
+from ariacluster.protocol.cluster_resources import InvitationResource
+
+from ariacluster.node_settings import Settings
+from ariacluster_node.cluster.join_proofs import join_key
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.state.commands import Invite
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+
+INVITATION_MS = 3_600_000
+"""Time for which an invitation is valid: enough to install the program on the new machine."""
+
+
+class Invitations:
+    """Creates invitations to this node's cluster, for `ariacluster cluster invite` and `ariacluster join`."""
+
+    def __init__(self, local_node: LocalNode, replica: Replica, clock: Clock) -> None:
+        self._local_node = local_node
+        self._replica = replica
+        self._clock = clock
+
+    async def create(self) -> InvitationResource:
+        """Create an invitation for one node, with the command to run there.
+
+        The cluster stores only a hash of the code, so the code can't be shown again.
+        """
+        code = secrets.token_hex(12)
+        expires_at = self._clock.now() + INVITATION_MS
+        await self._replica.change(Invite(join_key(code), expires_at))
+        command = ["ariacluster", "join", f"{self._local_node.member.api_address}/{code}"]
+        if self._local_node.cluster_name != Settings().cluster:
+            command += ["--cluster", self._local_node.cluster_name]
+        return InvitationResource(
+            command=shlex.join(command), code=code, expires_at=datetime.fromtimestamp(expires_at / 1000, UTC)
+        )
