@@ -1,6 +1,5 @@
-"""Describe the nodes and the cluster, with its problems, for `/status`, `/nodes` and `/cluster`."""
+"""Describe the nodes and the cluster for `/status`, `/nodes` and `/cluster`. `problems.py` finds the problems in the status."""
 
-import shlex
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from itertools import islice
@@ -9,10 +8,9 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.errors import NotReady
-from ariacluster.domain.member import Member
 from ariacluster.domain.speed_limit import current_limit, is_slow
 from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, Trouble, name_of
-from ariacluster.messages import message, message_or_text, shorten, split, to_text
+from ariacluster.messages import message, shorten, split, to_text
 from ariacluster.protocol.cluster_resources import (
     ClusterResource,
     NamedId,
@@ -23,16 +21,15 @@ from ariacluster.protocol.cluster_resources import (
     StatusResource,
 )
 from ariacluster.time_zones import to_datetime, week_minute
-from ariacluster.units import format_size
 from ariacluster_node.cluster.bootstrap import Bootstrap
-from ariacluster_node.cluster.clock import ClusterClock, describe_error
-from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into
+from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.problems import ClusterProblems, removal_command
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
     STABLE_S,
@@ -41,20 +38,16 @@ from ariacluster_node.cluster.voter_selection import (
     keeps_vote_over_restart,
 )
 from ariacluster_node.peers.node_info import NodeInfo
-from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
+from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.state.api_resources import node_resource
 from ariacluster_node.state.file_locations import folders_of, occupied_folders, size_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
-from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
 
-
-MAX_LISTED_ORIGINS = 5
-"""Waiting servers listed one by one in the status."""
 
 MAX_NAMED_COPIES = 3
 """Enough to recognize what a node has. The list of files shows all."""
@@ -153,13 +146,6 @@ def _holders_of(task: Task) -> _Holders:
     return _Holders(tuple(occupied_folders(task)), tuple(safe))
 
 
-def _attention_problems(troubles: dict[Trouble, int]) -> list[str]:
-    kinds = [message(f"attention.kind.{trouble}", n=count) for trouble, count in troubles.items()]
-    action = "resume" if troubles.keys() == {Trouble.HELD} else "retry"
-    command = f"ariacluster {action} --status attention"
-    return [message("attention.count", n=sum(troubles.values()), kinds=kinds, command=command)] if troubles else []
-
-
 class ClusterStatus:
     """Resources of the cluster and its nodes, from the cluster state and the latest status reports."""
 
@@ -177,7 +163,9 @@ class ClusterStatus:
         file_problems: Callable[[], list[str]] = list,
         count_troubles: Callable[[], dict[Trouble, int]] = dict,
     ) -> None:
-        self._file_problems = file_problems
+        self._problems = ClusterProblems(
+            replica, node_status, local_node, discovered, home_networks, bootstrap, clock, file_problems
+        )
         self._count_troubles = count_troubles
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
@@ -186,9 +174,7 @@ class ClusterStatus:
         self._node_actions = node_actions
         self._local_node = local_node
         self._cluster_merge = cluster_merge
-        self._discovered = discovered
         self._home_networks = home_networks
-        self._bootstrap = bootstrap
         self._clock = clock
 
     def nodes(self) -> list[NodeResource]:
@@ -206,13 +192,9 @@ class ClusterStatus:
         nodes = self.nodes()
         online = [node for node in nodes if node.status != "offline"]
         troubles = self._count_troubles()
-        problems = [
-            *self._cluster_problems(),
-            *self._node_problems(online),
-            *self._file_problems(),
-            *_attention_problems(troubles),
-            *self._holds(),
-        ]
+        other_clusters = self._other_clusters()
+        cluster = self._describe_cluster(other_clusters)
+        problems = self._problems.find(cluster, other_clusters, online, troubles)
         slots = sum(node.total_slots for node in online)
         slots = min(slots, self._replica.state.settings.max_downloads or slots)
         used = min(slots, sum(min(node.used_slots, node.total_slots) for node in online))
@@ -220,7 +202,7 @@ class ClusterStatus:
         minute = week_minute(now, state.settings.time_zone)
         return StatusResource(
             node=NamedId(self._local_node.member.id, self._local_node.member.name),
-            cluster=self.cluster(),
+            cluster=cluster,
             active_workers=len(online),
             total_tasks=len(state.tasks),
             tasks_by_status={task_state.value: len(state.by_state[task_state]) for task_state in TaskState},
@@ -240,6 +222,9 @@ class ClusterStatus:
 
     def cluster(self) -> ClusterResource:
         """Return the members, the leader and other clusters on the LAN."""
+        return self._describe_cluster(self._other_clusters())
+
+    def _describe_cluster(self, other_clusters: list[tuple[NodeInfo, ...]]) -> ClusterResource:
         consensus, leader, membership = self._replica.status, self._local_node.leader(), self._local_node.membership
         return ClusterResource(
             id=membership.cluster_id if membership else "",
@@ -262,7 +247,7 @@ class ClusterStatus:
                     members=max(max(info.members for info in nodes), len(nodes)),
                     nodes=sorted(info.node_name for info in nodes),
                 )
-                for nodes in self._other_clusters()
+                for nodes in other_clusters
             ],
         )
 
@@ -291,17 +276,8 @@ class ClusterStatus:
 
     def recovery_refusal(self, gone: NamedId | None = None) -> str:
         """Return the message that only an owner may recover the cluster. `gone`: the node that the user wants to remove."""
-        return message("recover.owner_needed", node=self._local_node.member.name, command=self._removal_command(gone))
-
-    def _removal_command(self, gone: NamedId | None) -> str:
-        """Return the command that removes a dead node, and recovers the cluster if need be.
-
-        A node that has never got the log has no members to remove.
-        """
-        if gone is None or gone.id not in self._replica.state.members:
-            return "ariacluster cluster recover"
-        has_namesake = sum(member.name == gone.name for member in self._replica.state.members.values()) > 1
-        return f"ariacluster node rm {gone.id if has_namesake else shlex.quote(gone.name)}"
+        command = removal_command(self._replica.state, gone)
+        return message("recover.owner_needed", node=self._local_node.member.name, command=command)
 
     def _missing(self) -> list[NamedId]:
         status, membership = self._replica.status, self._local_node.membership
@@ -309,36 +285,6 @@ class ClusterStatus:
         if status and membership and self._replica.standalone and not status.voters:  # it has never got the log
             missing = tuple(node for node in membership.peers if node != status.me)
         return [NamedId(node, self._replica.state.name_of(node)) for node in missing]
-
-    def _absence_problems(self) -> list[str]:
-        """Say that this node works on its own, or else which nodes are offline although they should be on."""
-        cluster, lost = self.cluster(), self._replica.quorum_lost()
-        if lost or cluster.standalone:
-            alone = message(
-                "cluster.standalone", reason=lost or "cluster.no_majority_some", node=self._local_node.member.name
-            )
-            names = [node.name for node in cluster.missing] if lost or not cluster.voters else []
-            moved = {node.node_id for nodes in self._other_clusters() for node in nodes}
-            if not names or all(node.id in moved for node in cluster.missing):  # one that has moved is not dead
-                return [alone]
-            command = self._removal_command(cluster.missing[0])
-            return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
-        # Reports come through the leader, so nodes look offline during an election and for a moment after it.
-        gone = [
-            view.member
-            for view in (self._node_status.views() if cluster.leader else ())
-            if not view.online and view.member.absence == "offline" and view.member.id != self._replica.node_id
-            if view.member.lost_since or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
-        ]
-        return [self._with_removal_hint(self._offline_problem(gone), gone)] if gone else []
-
-    def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
-        """Add how to remove a dead node, once one has been offline for longer than a restart takes."""
-        lost = next((member for member in gone if member.lost_since), None)
-        if lost is None:
-            return problem
-        command = self._removal_command(NamedId(lost.id, lost.name))
-        return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
 
     def _other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster."""
@@ -353,73 +299,6 @@ class ClusterStatus:
         if announced.node_id in state.members:
             return self._node_status.view(announced.node_id).online
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
-
-    def _offline_problem(self, gone: list[Member]) -> str:
-        """Say that these nodes are offline, and what happens to their downloads."""
-        state, ids = self._replica.state, {member.id for member in gone}
-        offline = message("cluster.offline", nodes=sorted(member.name for member in gone), n=len(gone))
-        if any(state.load_of(member.id) for member in gone if not member.lost_since):
-            return message("cluster.offline_waiting", reason=offline, n=len(gone))
-        running = (task for node in state.members.keys() - ids for task in state.assigned_to(node))
-        restarted = sum(not ids.isdisjoint(task.spare_nodes) for task in running)
-        return message("cluster.offline_restarted", reason=offline, n=restarted) if restarted else offline
-
-    def _cluster_problems(self) -> list[str]:
-        if self._home_networks.private:  # away from home, nobody is missing, and nothing needs a recovery
-            problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
-        else:
-            waiting = self._bootstrap.waiting_for or self._replica.exclusion
-            problems = [waiting] if waiting else self._absence_problems()
-        if self._discovered.duplicate_ids:
-            problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
-        if self._local_node.membership is None:  # it has already said what it waits for
-            return problems
-        own = self._local_node.announcement()
-        for cluster_nodes in self._other_clusters():
-            other = best_informed(cluster_nodes)
-            if own.standalone and not moves_into(own, other):
-                continue  # It can't join before this cluster works again, and the first problem says how.
-            names = sorted(info.node_name for info in cluster_nodes)
-            problems.append(message("cluster.other", nodes=names, advice=join_advice(own, other)))
-        return problems
-
-    def _node_problems(self, online: list[NodeResource]) -> list[str]:
-        problems = [
-            message(
-                "cluster.node_problem",
-                node=node.name,
-                problem=message_or_text(node.problem_code, node.problem_values, node.problem),
-            )
-            for node in online
-            if node.problem
-        ]
-        for node in online:
-            report = self._node_status.view(node.id).report
-            if report and report.undeleted:
-                problems.append(message("copy.undeleted", node=node.name, error=report.undeleted))
-            if report and report.cache_problem:
-                problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
-        min_free = self._replica.state.settings.min_free
-        problems += [
-            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
-            for node in online
-            if node.disk_total and node.disk_free < min_free and not node.problem and not node.drained_at_start
-        ]
-        wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
-        problems += [describe_error(node.name, ahead) for node in online if (ahead := wrong_clocks.get(node.id))]
-        versions = sorted({node.version for node in online})
-        if len(versions) > 1:
-            problems.append(message("cluster.versions", versions=versions))
-        return problems
-
-    def _holds(self) -> list[str]:
-        """Describe the origin servers that asked for fewer requests."""
-        now = self._clock.now()
-        held = sorted((o.until, name, o) for name, o in self._replica.state.holds.items() if o.until > now)
-        messages = [hold_reason(name, hold, now) for _, name, hold in held[:MAX_LISTED_ORIGINS]]
-        if more := len(held) - len(messages):
-            messages.append(message("cluster.more_throttled", n=more))
-        return messages
 
     def _node(self, view: NodeView, *, before_stop: bool = False) -> NodeResource:
         state, node = self._replica.state, view.member.id

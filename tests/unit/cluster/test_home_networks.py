@@ -89,7 +89,7 @@ async def test_member_without_saved_homes_has_none(laptop: Laptop) -> None:
 async def test_only_a_laptop_on_a_network_is_told_to_call_it_home(
     laptop: Laptop, networks: list[AttachedNetwork], code: str
 ) -> None:
-    laptop.node.cluster_status._home_networks = laptop.homes
+    laptop.node.cluster_status._problems._home_networks = laptop.homes
     assert await laptop.is_private_on(*networks)
     assert laptop.node.cluster_status.status().problem_codes[0] == code
 

@@ -1,0 +1,214 @@
+"""Find the problems of the cluster that `/status` lists, such as a lost majority, offline nodes and full disks.
+
+A problem is a message (`ariacluster/messages`): a code with values, which the CLI and the web app turn into a sentence.
+"""
+
+import shlex
+from collections.abc import Callable, Sequence
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Trouble
+from ariacluster.messages import message, message_or_text
+from ariacluster.protocol.cluster_resources import (
+    ClusterResource,
+    NamedId,
+    NodeResource,
+)
+from ariacluster.units import format_size
+from ariacluster_node.cluster.bootstrap import Bootstrap
+from ariacluster_node.cluster.clock import ClusterClock, describe_error
+from ariacluster_node.cluster.cluster_choice import best_informed, join_advice, moves_into
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.peers.node_info import NodeInfo
+from ariacluster_node.peers.status_report import OFFLINE_AFTER_S, NodeView
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.origin_servers import hold_reason
+from ariacluster_node.state.replica import Replica
+
+MAX_LISTED_ORIGINS = 5
+"""The status names at most this many servers that asked for fewer requests, and only counts the rest."""
+
+
+class ClusterProblems:
+    """Lists what is wrong in the cluster, as far as this node knows, with advice on what to do."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        local_node: LocalNode,
+        discovered: DiscoveredNodes,
+        home_networks: HomeNetworks,
+        bootstrap: Bootstrap,
+        clock: ClusterClock,
+        file_problems: Callable[[], list[str]],
+    ) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._local_node = local_node
+        self._discovered = discovered
+        self._home_networks = home_networks
+        self._bootstrap = bootstrap
+        self._clock = clock
+        self._file_problems = file_problems
+        """Returns the problems with settings and copies, which packages above this one find."""
+
+    def find(
+        self,
+        cluster: ClusterResource,
+        other_clusters: Sequence[tuple[NodeInfo, ...]],
+        online: list[NodeResource],
+        troubles: dict[Trouble, int],
+    ) -> list[str]:
+        """Return a message for each problem, beginning with those of the whole cluster.
+
+        Args:
+            cluster: The description of this node's cluster.
+            other_clusters: The nodes of each other cluster on the LAN that has the same name.
+            online: The members that are online.
+            troubles: The number of downloads that need the user's attention, by reason.
+        """
+        return [
+            *self._cluster_problems(cluster, other_clusters),
+            *self._node_problems(online),
+            *self._file_problems(),
+            *_attention_problems(troubles),
+            *self._throttled_servers(),
+        ]
+
+    def _cluster_problems(self, cluster: ClusterResource, other_clusters: Sequence[tuple[NodeInfo, ...]]) -> list[str]:
+        """Return the problems with membership: this node is cut off, members are missing, or a second cluster exists."""
+        if self._home_networks.private:  # A laptop away from home expects no other members, so none counts as missing.
+            problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
+        elif waiting := self._bootstrap.waiting_for or self._replica.exclusion:
+            problems = [waiting]
+        else:
+            problems = self._standalone_problems(cluster, other_clusters) or self._offline_problems(cluster)
+        if self._discovered.duplicate_ids:
+            problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
+        if self._local_node.membership is None:  # A node without a cluster has already said above what it waits for.
+            return problems
+        own = self._local_node.announcement()
+        for cluster_nodes in other_clusters:
+            other = best_informed(cluster_nodes)
+            if own.standalone and not moves_into(own, other):
+                # The other cluster can't join until this one has a majority again. The first problem says how to get one.
+                continue
+            names = sorted(info.node_name for info in cluster_nodes)
+            problems.append(message("cluster.other", nodes=names, advice=join_advice(own, other)))
+        return problems
+
+    def _standalone_problems(
+        self, cluster: ClusterResource, other_clusters: Sequence[tuple[NodeInfo, ...]]
+    ) -> list[str]:
+        """Return the message that this node works without a majority, and how to recover. Empty if there is a majority."""
+        quorum_lost = self._replica.quorum_lost()
+        if not (quorum_lost or cluster.standalone):
+            return []
+        reason = quorum_lost or "cluster.no_majority_some"
+        alone = message("cluster.standalone", reason=reason, node=self._local_node.member.name)
+        names = [node.name for node in cluster.missing] if quorum_lost or not cluster.voters else []
+        moved = {node.node_id for nodes in other_clusters for node in nodes}
+        # A node that has moved to another cluster is not dead, so don't advise the user to remove it.
+        if not names or all(node.id in moved for node in cluster.missing):
+            return [alone]
+        command = removal_command(self._replica.state, cluster.missing[0])
+        return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names), command=command)]
+
+    def _offline_problems(self, cluster: ClusterResource) -> list[str]:
+        """Return one message about all nodes that are offline although they should be running. Empty if there are none."""
+        # Reports come through the leader, so nodes look offline during an election and for a moment after it.
+        if not cluster.leader:
+            return []
+        gone = [view.member for view in self._node_status.views() if self._is_unexpectedly_offline(view)]
+        if not gone:
+            return []
+        return [self._with_removal_hint(self._describe_offline(gone), gone)]
+
+    def _is_unexpectedly_offline(self, view: NodeView) -> bool:
+        """Return whether another member has been silent for a while, and its machine is not merely asleep."""
+        if view.online or view.member.absence != "offline" or view.member.id == self._replica.node_id:
+            return False
+        return bool(view.member.lost_since) or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
+
+    def _describe_offline(self, gone: list[Member]) -> str:
+        """Return the message that these nodes are offline, and what happens to their downloads."""
+        state = self._replica.state
+        gone_ids = {member.id for member in gone}
+        offline = message("cluster.offline", nodes=sorted(member.name for member in gone), n=len(gone))
+        if any(state.load_of(member.id) for member in gone if not member.lost_since):
+            return message("cluster.offline_waiting", reason=offline, n=len(gone))
+        running = (task for node in state.members.keys() - gone_ids for task in state.assigned_to(node))
+        restarted = sum(not gone_ids.isdisjoint(task.spare_nodes) for task in running)
+        return message("cluster.offline_restarted", reason=offline, n=restarted) if restarted else offline
+
+    def _with_removal_hint(self, problem: str, gone: list[Member]) -> str:
+        """Add the command that removes a dead node to the message, if a node has been offline longer than a restart takes."""
+        lost = next((member for member in gone if member.lost_since), None)
+        if lost is None:
+            return problem
+        command = removal_command(self._replica.state, NamedId(lost.id, lost.name))
+        return message("cluster.offline_for_good", reason=problem, node=lost.name, command=command)
+
+    def _node_problems(self, online: list[NodeResource]) -> list[str]:
+        """Return the problems of single nodes, such as little disk space, a wrong clock or differing versions."""
+        problems = [
+            message(
+                "cluster.node_problem",
+                node=node.name,
+                problem=message_or_text(node.problem_code, node.problem_values, node.problem),
+            )
+            for node in online
+            if node.problem
+        ]
+        for node in online:
+            report = self._node_status.view(node.id).report
+            if report and report.undeleted:
+                problems.append(message("copy.undeleted", node=node.name, error=report.undeleted))
+            if report and report.cache_problem:
+                problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
+        min_free = self._replica.state.settings.min_free
+        problems += [
+            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
+            for node in online
+            if node.disk_total and node.disk_free < min_free and not node.problem and not node.drained_at_start
+        ]
+        wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
+        problems += [describe_error(node.name, ahead) for node in online if (ahead := wrong_clocks.get(node.id))]
+        versions = sorted({node.version for node in online})
+        if len(versions) > 1:
+            problems.append(message("cluster.versions", versions=versions))
+        return problems
+
+    def _throttled_servers(self) -> list[str]:
+        """Return a message for each origin server that has asked for fewer requests, and that downloads still wait for."""
+        now = self._clock.now()
+        held = sorted((hold.until, name, hold) for name, hold in self._replica.state.holds.items() if hold.until > now)
+        messages = [hold_reason(name, hold, now) for _, name, hold in held[:MAX_LISTED_ORIGINS]]
+        if unlisted := len(held) - len(messages):
+            messages.append(message("cluster.more_throttled", n=unlisted))
+        return messages
+
+
+def removal_command(state: ClusterState, gone: NamedId | None) -> str:
+    """Return the shell command that removes the dead node `gone`, and recovers the cluster if it has no majority.
+
+    If `gone` is None or not in the state, the command only recovers. A node that has never received the log knows no members.
+    """
+    if gone is None or gone.id not in state.members:
+        return "ariacluster cluster recover"
+    is_name_shared = sum(member.name == gone.name for member in state.members.values()) > 1
+    return f"ariacluster node rm {gone.id if is_name_shared else shlex.quote(gone.name)}"
+
+
+def _attention_problems(troubles: dict[Trouble, int]) -> list[str]:
+    """Return one message that counts the downloads that need attention, with the command to go on. Empty if there are none."""
+    if not troubles:
+        return []
+    kinds = [message(f"attention.kind.{trouble}", n=count) for trouble, count in troubles.items()]
+    action = "resume" if troubles.keys() == {Trouble.HELD} else "retry"
+    command = f"ariacluster {action} --status attention"
+    return [message("attention.count", n=sum(troubles.values()), kinds=kinds, command=command)]
