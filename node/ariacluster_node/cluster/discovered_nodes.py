@@ -38,9 +38,12 @@ MAX_REPORTED_ADDRESSES = 16
 class Discovery(Protocol):
     """Service discovery on the LAN."""
 
-    on_address: Callable[[str, str], None]
-    """Gets the node id and the IPv4 address of every announcement for an attached network. `nodes` has only the last
-    announcement of each node, which a stranger can replace or withdraw."""
+    def watch_addresses(self, callback: Callable[[str, str], None]) -> None:
+        """Call `callback(node_id, ipv4_address)` for every announcement of an address in one of this machine's networks.
+
+        `nodes` is not enough to find a member: it has only the last announcement of each node, which a stranger can replace
+        or withdraw.
+        """
 
     async def start(self, own: NodeInfo) -> None:
         """Announce this node and listen for others. Logs a warning if multicast does not work."""
@@ -91,7 +94,7 @@ class DiscoveredNodes:
         self.member_addresses: Callable[[], Mapping[str, str]] = dict
         """Returns the last known API address of each other member, by id."""
         if discovery is not None:
-            discovery.on_address = self._note_host
+            discovery.watch_addresses(self._note_host)
         self.only: Container[str] | None = None
         """API addresses of the only nodes that a private node considers and talks to; None for all."""
 

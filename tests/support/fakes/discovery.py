@@ -31,9 +31,12 @@ class FakeDiscovery:
     def __init__(self, fake_multicast: FakeMulticast) -> None:
         self.fake_multicast = fake_multicast
         self.duplicate_ids: tuple[str, ...] = ()
-        self.on_address: Callable[[str, str], None] = lambda node_id, address: None
+        self.address_watchers: list[Callable[[str, str], None]] = []
         self.asked = 0
         self._mine: NodeInfo | None = None
+
+    def watch_addresses(self, callback: Callable[[str, str], None]) -> None:
+        self.address_watchers.append(callback)
 
     async def start(self, own: NodeInfo) -> None:
         await self.update(own)

@@ -447,7 +447,8 @@ async def test_moved_member_is_found_among_false_addresses_and_saved(
     other.local_node.member = msgspec.structs.replace(other.me, address="10.0.0.77")
     assert node.discovery
     for number in range(1, 255):
-        node.discovery.on_address(other.me.id, f"10.0.0.{number}")
+        for watcher in node.discovery.address_watchers:
+            watcher(other.me.id, f"10.0.0.{number}")
     async with background_tasks(node.local_node.run()):
         await until(lambda: node.data_folder.memberships[-1].api_addresses[other.me.id] == "10.0.0.77:8000")
     assert node.data_folder.memberships[-1].peers[other.me.id] == "10.0.0.77:8001"

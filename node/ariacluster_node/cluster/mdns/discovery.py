@@ -125,7 +125,7 @@ class ZeroconfDiscovery:
     While `is_private` returns true, it only listens."""
 
     def __init__(self, bind: str, is_private: Callable[[], Awaitable[bool]] | None = None) -> None:
-        self.on_address: Callable[[str, str], None] = lambda node_id, address: None
+        self._address_watchers: list[Callable[[str, str], None]] = []
         self._bind = bind
         self._is_private = is_private
         self._withdrawn = False
@@ -144,6 +144,9 @@ class ZeroconfDiscovery:
         self._changing = asyncio.Lock()
         self._last_warning = ""
         self._duplicate_ids = DuplicateIds()
+
+    def watch_addresses(self, callback: Callable[[str, str], None]) -> None:
+        self._address_watchers.append(callback)
 
     async def start(self, own: NodeInfo) -> None:
         self._own = own
@@ -338,7 +341,8 @@ class ZeroconfDiscovery:
 
     def _report_address(self, node_id: str, address: ipaddress.IPv4Address) -> None:
         if any(address in interface.address.network for interface in self._interfaces):
-            self.on_address(node_id, str(address))
+            for watcher in self._address_watchers:
+                watcher(node_id, str(address))
 
     def _on_change(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         if state_change is ServiceStateChange.Removed:
