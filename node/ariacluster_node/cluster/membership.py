@@ -148,7 +148,7 @@ class LocalNode:
                 self._replica.consensus.set_address(node, membership.peers[node])
             self._enforce(membership.access)
 
-    async def confirm_access(self) -> None:
+    async def enforce_committed_access(self) -> None:
         """Enforce what the log says, once this node has all of it. That also corrects a false list with a high version, which
         a removed member may have told it. Raises `NoLeader`."""
         before = self.access
@@ -326,7 +326,7 @@ class LocalNode:
                 self._addresses.follow_state(is_current=status.ready)
                 if status.ready and status.leader and self.access != self._committed_access():
                     with suppress(NoLeader):
-                        await self.confirm_access()
+                        await self.enforce_committed_access()
                 await self._save_changes(self._current_addresses() if status.ready else self._located_addresses())
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))

@@ -221,7 +221,7 @@ class LockService:
 
     async def confirm(self) -> None:
         """Return once this node enforces all committed changes, and would do so after a restart."""
-        await self._local_node.confirm_access()
+        await self._local_node.enforce_committed_access()
         await self._save()
 
     async def _save(self) -> None:
