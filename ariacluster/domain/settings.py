@@ -16,7 +16,7 @@ from ariacluster.domain.event_kinds import shown_kind
 from ariacluster.domain.member import DEFAULT_SLOTS, Member
 
 MIN_FREE = 1_000_000_000
-"""Default for the bytes that stay free on every disk: a node must be able to write its log."""
+"""The default for the bytes that stay free on every disk, because a node must be able to write its log."""
 
 DAY_S = 86_400
 MAX_FORGET_AFTER_S = 3_660 * DAY_S
@@ -24,11 +24,14 @@ MAX_FORGET_AFTER_S = 3_660 * DAY_S
 MAX_SLOTS = 1_000
 
 
+# These four limits keep the settings within one log entry.
 MAX_ORIGINS = 64
+"""The most servers in the setting `origin_limits`."""
+
 MAX_ORIGIN_CHARS = 255
 MAX_TEXT_CHARS = 1_000
 MAX_TARGETS = 5
-"""Limits that keep the settings within one log entry."""
+"""The most URLs in the setting `notify`."""
 
 
 class Strategy(StrEnum):
@@ -41,7 +44,7 @@ class Strategy(StrEnum):
 
 
 class SlowMode(StrEnum):
-    """Whether the slow speed limit applies. `AUTO`: during the slow hours."""
+    """Whether the slow speed limit applies. With `AUTO`, it applies during the setting `slow_hours`."""
 
     AUTO = "auto"
     ON = "on"
@@ -49,24 +52,34 @@ class SlowMode(StrEnum):
 
 
 class Setting(NamedTuple):
-    """Describes a setting for users. `kind` is how they write it: a size in bytes, a speed in bytes per second, a duration in
-    seconds, on or off, or one number per server. `least` and `most` limit what they can set; values in the log are not
-    checked against them."""
+    """The description of a cluster setting, from which the API, the command line and the web app derive theirs."""
 
     help: str
     kind: Literal["text", "number", "size", "speed", "duration", "switch", "limits"] = "number"
+    """How users write the value.
+
+    A size is stored in bytes, a speed in bytes per second, and a duration in seconds. A switch is on or off, and `limits` has
+    one number per server.
+    """
     least: float = 0
+    """The lowest value that users can set. Values in the log are not checked against it."""
     most: float = 2**53
+    """The highest value that users can set. Values in the log are not checked against it."""
     is_sensitive: bool = False
-    """It directs traffic, files or secrets, silences notifications, or removes nodes or downloads. Locking the cluster shows
-    it, and resets it unless an owner has set it."""
+    """Whether a stranger could do lasting harm with the setting.
+
+    Such a setting directs traffic, files or secrets, silences notifications, or removes nodes or downloads. Locking the cluster
+    shows it, and resets it unless an owner has set it.
+    """
     needs_owner: bool = False
-    """Only an owner or `admin` may change it, in an open cluster too."""
+    """Whether only an owner or `admin` may change the setting, even in an open cluster."""
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings that apply to all nodes. Sizes in bytes, durations in seconds. For null, each node uses its own
-    configuration."""
+    """The settings that apply to all nodes.
+
+    Sizes are in bytes, and durations in seconds. Where a setting is null, each node uses its own configuration.
+    """
 
     strategy: Annotated[
         Strategy,
@@ -190,7 +203,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             needs_owner=True,
         ),
     ] = ""
-    """It is stored encrypted, and shown as `***`."""
+    """The token of Hugging Face for gated models. It is stored encrypted, and shown as `***`."""
     keep_finished: Annotated[
         int,
         Setting(
@@ -219,13 +232,18 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.origin_limits.get(origin, self.origin_limits.get(host, self.origin_connections))
 
     def slots_of(self, member: Member) -> int:
-        """Return how many tasks the member runs at a time: its own limit if users set one, else the cluster's, else its
-        configuration. The default grows to `max_downloads`, so that this number is reached whichever nodes are online."""
-        if (chosen := self.slots if member.limits.slots is None else member.limits.slots) is not None:
-            return chosen
-        return (
-            min(self.max_downloads, MAX_SLOTS) if member.slots == DEFAULT_SLOTS < self.max_downloads else member.slots
-        )
+        """Return how many tasks the member runs at a time.
+
+        The limit that users have set for this node comes first, then the cluster's setting, then the node's configuration.
+        """
+        if member.limits.slots is not None:
+            return member.limits.slots
+        if self.slots is not None:
+            return self.slots
+        if member.slots == DEFAULT_SLOTS and self.max_downloads > DEFAULT_SLOTS:
+            # The default grows to `max_downloads`, so that this number is reached whichever nodes are online.
+            return min(self.max_downloads, MAX_SLOTS)
+        return member.slots
 
     def changed_fields(self, before: "ClusterSettings") -> list[str]:
         """Return the names of the fields that differ."""
@@ -234,7 +252,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 def settings_hash(settings: ClusterSettings) -> int:
     """Return a hash that identifies these settings, never 0."""
-    # The log has such hashes. Without the defaults, they stay valid when a later version adds a setting.
+    # The log stores such hashes. Defaults are left out, so that a hash stays valid when a later version adds a setting.
     changed = {name: getattr(settings, name) for name in settings.changed_fields(type(settings)())}
     return int.from_bytes(blake2b(msgspec.msgpack.encode(changed), digest_size=8).digest()) or 1
 
@@ -247,7 +265,7 @@ SETTINGS: dict[str, Setting] = {
 """The settings that users change by name."""
 
 SECRET_SETTINGS = ("notify", "hf_token")
-"""They are stored encrypted, and no event tells their values."""
+"""The settings that are stored encrypted, and whose values no event shows."""
 
 
 def setting_text(name: str, value: Any) -> str:
@@ -282,7 +300,7 @@ def sensitive_values(settings: ClusterSettings) -> dict[str, str]:
 
 
 def with_defaults_for(settings: ClusterSettings, names: Collection[str]) -> ClusterSettings:
-    """Return the settings with some of their `sensitive_values` reset."""
+    """Return the settings with the named ones reset to their defaults. `names` are keys of `sensitive_values`."""
     defaults = {name: getattr(ClusterSettings(), name) for name in names if name in SETTINGS}
     options = {name: value for name, value in settings.rpc_options.items() if RPC_OPTION + name not in names}
     return msgspec.structs.replace(settings, rpc_options=options, **defaults)

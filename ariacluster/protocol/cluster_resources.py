@@ -12,28 +12,31 @@ from ariacluster.units import format_size
 
 
 class NamedId(msgspec.Struct, frozen=True):
+    """The id of a node, together with its name for people."""
+
     id: str
     name: str
 
 
 class HistoryEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """An event of the cluster, with the same `seq` on every node.
-
-    `kind` is stable and meant for programs (`task_completed`, `node_lost`, `leader_elected` …), `text` is a sentence
-    for users. `requested_by`: the client that asked for it, empty if the cluster acted by itself. `count`: number of
-    tasks; `task` is the first of them.
-    """
+    """An event in the history of the cluster."""
 
     seq: int
+    """The number of the event, which is the same on every node."""
     at: datetime
     kind: str
+    """The type of the event for programs, such as `task_completed`, `node_lost` or `leader_elected`. It is stable."""
     text: str
+    """The event as a sentence for users."""
     task: str | None = None
+    """The id of the download that the event is about; if there are several, of the first."""
     task_name: str | None = None
     node: str | None = None
     node_name: str | None = None
     requested_by: str = ""
+    """The client that asked for the change; empty if the cluster acted by itself."""
     count: int = 1
+    """The number of downloads that the event is about."""
     text_code: str = ""
     text_values: Values = {}
 
@@ -47,28 +50,16 @@ class OnlyCopiesResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster member with its latest status.
-
-    `problem`: why it takes no tasks, or empty. Speed limits in bytes per second for all its downloads together, 0 for
-    none. `peak_speed`: highest recent speed. While `draining`, it may finish its running tasks until `drain_until`; it
-    can be stopped once `tasks_left` is 0, and `waits_for` has the ids of the first ten of those tasks.
-    The paths of finished files are relative to its `download_folder`. `https_url`: its API over HTTPS, or empty.
-
-    `machine`: `server` if it is always on, else `desktop` or `laptop`. `offline_reason`: `asleep` or `stopped` if it is
-    offline and that is normal, else empty. `node_timeout`, `forget_after`: the seconds that apply while it is the leader.
-
-    `witness`: it was started with the setting `drained`, and is still drained.
-
-    Before you switch it off: `needed_for_majority` means that the others would have no leader even after a normal stop.
-    `only_copies` is null if there are none. Lists of nodes have these two only for nodes that are draining.
-    """
+    """A node of the cluster with its latest status."""
 
     id: str
     name: str
     address: str
     port: int
     status: str
+    """`online`, `busy`, `draining` or `offline`."""
     role: str
+    """The node's part in Raft: `leader`, `voter` or `learner`."""
     tags: dict[str, str]
     total_slots: int
     used_slots: int
@@ -82,34 +73,55 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     version: str
     aria2_version: str
     problem: str
+    """Why the node takes no downloads, or empty."""
     last_seen: datetime | None
     drained_at_start: bool = msgspec.field(default=False, name="witness")
-    """Whether its own setting `drained` has drained it."""
+    """Whether the node was started with the setting `drained`, and is still drained."""
     download_limit: int = 0
+    """The download speed limit for all its downloads together, in bytes per second; 0 for none."""
     upload_limit: int = 0
+    """The upload speed limit for all its downloads together, in bytes per second; 0 for none."""
     drain_until: datetime | None = None
+    """Until when a `draining` node may finish its running downloads."""
     tasks_left: int = 0
+    """The number of downloads that a `draining` node still waits for. You can stop the node once this is 0."""
     waits_for: list[str] = []
+    """The ids of the first ten downloads that `tasks_left` counts."""
     peak_speed: int = 0
+    """The node's highest recent download speed."""
     ui_port: int = 0
     https_url: str = ""
+    """The URL of the node's API over HTTPS, or empty."""
     download_folder: str = ""
+    """The node's download folder. The paths of finished files are relative to it."""
     problem_code: str = ""
     problem_values: Values = {}
     machine: str = "server"
+    """`server` if the machine is always on, else `desktop` or `laptop`."""
     offline_reason: str = ""
+    """`asleep` or `stopped` if the node is offline and that is normal, else empty."""
     needed_for_majority: bool = False
+    """Whether the other nodes would have no leader without this one, even after a normal stop.
+
+    In lists of nodes, it is set only for those that are draining.
+    """
     only_copies: OnlyCopiesResource | None = None
+    """The downloads whose files no other node has; null if there are none.
+
+    In lists of nodes, it is set only for those that are draining.
+    """
     hf_cache: str = ""
-    """The cache of Hugging Face in which it links its models; empty if that is off."""
+    """The cache of Hugging Face in which the node links its models; empty if that is off."""
     node_timeout: float = 0.0
+    """The seconds after which the downloads of an offline node move, while this node is the leader."""
     forget_after: float = 0.0
+    """The seconds after which an offline node is removed, while this node is the leader."""
     aliases: list[str] = []
-    """Its former names and ids, which still mean this node in `deliver_to` and `node`."""
+    """The node's former names and ids, which still mean this node in `deliver_to` and `node`."""
 
     @property
     def stays_drained(self) -> bool:
-        """Whether it is empty because its settings say so. Nobody waits for that, and it needs no warning."""
+        """Whether the node has no tasks because of its setting `drained`. Nobody waits for that, so it needs no warning."""
         return self.drained_at_start and not self.tasks_left
 
     @property
@@ -121,7 +133,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def stop_warnings(self) -> list[str]:
-        """Messages about what the others would miss if it were switched off now."""
+        """Messages about what the other nodes would miss if this node were switched off now."""
         warnings = [message("drain.majority", node=self.name)] if self.needed_for_majority else []
         if only := self.only_copies:
             size = format_size(only.total_bytes)
@@ -129,43 +141,54 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
         return warnings
 
 
-# The nodes also store this in the log and in snapshots.
+# The nodes also store `DayUsage` in the log and in snapshots.
 class DayUsage(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes of one `day` (YYYY-MM-DD). `nodes`, `tags`: downloaded, by name and by `KEY=VALUE`. `uplinks`: downloaded and
-    uploaded. An empty name stands for all that are not listed."""
+    """The traffic of one day in bytes. In each table, the empty name stands for all that are not listed."""
 
     day: str
+    """The date as YYYY-MM-DD."""
     nodes: dict[str, int] = {}
+    """The downloaded bytes by the name of the node."""
     tags: dict[str, int] = {}
+    """The downloaded bytes by tag, written as `KEY=VALUE`."""
     uplinks: dict[str, int] = {}
+    """The downloaded and uploaded bytes by the name of the internet connection."""
 
 
 class UplinkResource(msgspec.Struct, frozen=True, kw_only=True):
-    """An internet connection with the names of its nodes, its bytes in this month, and its data cap; 0: none."""
+    """An internet connection that one or more nodes use."""
 
     name: str
     nodes: list[str]
+    """The names of the nodes that use this connection."""
     used: int
+    """The bytes transferred in this month."""
     cap: int
+    """The data cap in bytes per month; 0 for none."""
 
 
 class StatisticsResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /statistics`. `days`: the latest 366 with traffic, oldest first. `resets_on`: when data caps reset."""
+    """The traffic by day and by internet connection: the response to `GET /statistics`."""
 
     today: date
     resets_on: date
+    """The day on which the data caps reset."""
     uplinks: list[UplinkResource]
     days: list[DayUsage]
+    """The latest 366 days with traffic, the oldest first."""
 
 
 class SpeedHistoryResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /statistics/speeds`: bytes per second, for each second up to `until`, oldest first. `nodes`: the download speeds of
-    the nodes that had traffic, by id."""
+    """The recent speeds of the cluster: the response to `GET /statistics/speeds`.
+
+    Each list has one value in bytes per second for each second up to `until`, the oldest first.
+    """
 
     until: datetime
     download_speeds: list[int]
     upload_speeds: list[int]
     nodes: dict[str, list[int]]
+    """The download speeds of the nodes that had traffic, by node id."""
 
 
 class FolderResource(msgspec.Struct, frozen=True):
@@ -176,112 +199,132 @@ class FolderResource(msgspec.Struct, frozen=True):
 
 
 class ClientSetupResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /clients`: how aria2 clients reach the responding node, and where they find their files.
-
-    `local_only`: other machines can't connect. `sleeps`: its machine is not always on. `secret`: the kind that clients have
-    to send: `none`, `rpc_secret` or `token`. `folders`: where the files of new downloads end up. `scattered`: each download
-    ends up in only one of several folders. `seeding`: the global options `seed-ratio` and `seed-time`, if they are set.
-    """
+    """How aria2 clients reach the responding node, and where they find their files (`GET /clients`)."""
 
     node: NamedId
     host: str
     port: int
     https: bool
     local_only: bool
+    """Whether only programs on the node's own machine can connect."""
     sleeps: bool
+    """Whether the node's machine is not always on."""
     secret: str
+    """The kind of secret that clients have to send: `none`, `rpc_secret` or `token`."""
     folders: list[FolderResource]
+    """The download folders in which the files of new downloads end up."""
     scattered: bool
+    """Whether there are several `folders`, and each download ends up in only one of them."""
     path_aliases: list[str]
     seeding: dict[str, str]
+    """The global options `seed-ratio` and `seed-time`, if they are set."""
     api_port: int = 0
-    """The port for everything else, such as the mirror of Hugging Face. `port` may be one that serves only the RPC."""
+    """The port of the whole API, which includes the mirror of Hugging Face. `port` may serve only aria2's RPC."""
 
 
 class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):
-    """Another cluster of the same name in this network: number of members, and names of those that are visible."""
+    """Another cluster of the same name in this network."""
 
     id: str
     members: int
+    """The number of its nodes."""
     nodes: list[str]
+    """The names of those of its nodes that are visible from here."""
 
 
 class InvitationResource(msgspec.Struct, frozen=True, kw_only=True):
-    """An invitation for one machine: run `command` there. It contains `code`, which `POST /cluster/merge` takes by itself."""
+    """An invitation with which one machine can join the cluster."""
 
     command: str
+    """The command to run on that machine."""
     code: str
+    """The secret part of `command`, which `POST /cluster/merge` takes by itself."""
     expires_at: datetime
 
     @property
     def install_command(self) -> str:
-        """The command for a machine without a node. It starts one that outlasts the terminal and a restart."""
+        """The command for a machine without a node. It installs the node as a service, which survives a restart."""
         return self.command.replace("ariacluster join ", "ariacluster service install --join ", 1)
 
 
 class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The effects of `POST /cluster/recover`, in sentences for the user. `confirm`: value that the request must
-    contain."""
+    """The effects that `POST /cluster/recover` would have."""
 
     confirm: str
+    """The value that the request must contain."""
     missing: list[NamedId]
     consequences: list[str]
+    """The effects as English sentences for the user."""
     consequence_codes: list[str] = []
+    """The message code of each of the `consequences`, for other languages."""
     consequence_values: list[Values] = []
-    """These two are the `consequences` as messages, for other languages."""
+    """The values for each of the `consequence_codes`."""
 
 
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster as the responding node sees it. `mode`: `open` or `locked`. `missing`: voters that it cannot reach. `others`:
-    other clusters of the same name. `standalone`: it has had no leader for a few seconds, so it accepts and runs downloads
-    by itself. `unsynced_tasks`: tasks that it has added, changed or removed since, which the cluster doesn't know yet.
-    `private`: it is a laptop away from home, and serves only its own machine and the members. `access_version` changes
-    with the password, the tokens and the members."""
+    """The cluster as the responding node sees it."""
 
     id: str
     name: str
     mode: str
+    """`open` or `locked`."""
     leader: NamedId | None
     term: int
     voters: int
     members: int
     has_quorum: bool
     missing: list[NamedId] = []
+    """The voters that the node cannot reach."""
     others: list[OtherClusterResource] = []
+    """Other clusters of the same name in this network."""
     standalone: bool = False
+    """Whether the node has had no leader for a few seconds, and so accepts and runs downloads by itself."""
     unsynced_tasks: int = 0
+    """The number of downloads that the node has added, changed or removed without the cluster knowing yet."""
     private: bool = False
+    """Whether the node is a laptop away from home, and serves only its own machine and the other nodes."""
     access_version: int = 0
+    """A number that changes with the password, the tokens and the list of nodes."""
     removed: list[NamedId] = []
-    """The latest nodes that were removed. Tasks and events may still have their ids."""
+    """The latest nodes that were removed. Downloads and events may still have their ids."""
 
     @property
     def works_alone(self) -> bool:
-        """Whether the node is standalone, or will be in a moment. The first problem of its status then says so."""
+        """Whether the node is standalone, or will be in a moment. The first of `StatusResource.problems` then says so."""
         return self.standalone or (self.voters > 0 and not self.has_quorum)
 
 
 class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /status`: overview of the cluster. `system_load`: used share of all slots in percent. `problems`: what needs
-    the user's attention, the most urgent first. `revision` increases with every change of the replicated state. `speed_limit`:
-    for the downloads of all nodes together now, in bytes per second; 0: none. `slow_mode`: whether it is the slow one."""
+    """The overview of the cluster: the response to `GET /status`."""
 
     node: NamedId
     cluster: ClusterResource
     active_workers: int
+    """The number of nodes that are online."""
     total_tasks: int
     tasks_by_status: dict[str, int]
     system_load: float
+    """The used share of all slots, in percent."""
     download_speed: int
     upload_speed: int
     version: str
     problems: list[str] = []
+    """Sentences about everything that needs your attention, the most urgent first."""
     problem_codes: list[str] = []
     problem_values: list[Values] = []
     revision: int = 0
+    """A number that increases with every change of the replicated state."""
     speed_limit: int = 0
+    """The limit that applies now to the downloads of all nodes together, in bytes per second; 0 for none."""
     slow_mode: bool = False
+    """Whether slow mode is on, so that the setting `slow_speed_limit` applies."""
     needs_attention: int = 0
-    """The number of tasks that can't go on without you, or have lost their files. The filter `status=attention` lists them."""
+    """The number of downloads that can't go on without you, or have lost their files.
+
+    The filter `status=attention` lists them.
+    """
     attention_by_kind: dict[str, int] = {}
-    """The same tasks by their field `attention`. Those that are `lost` are among the completed ones in `tasks_by_status`."""
+    """The number of downloads that need attention, by their field `attention`.
+
+    Those that are `lost` count as completed in `tasks_by_status`.
+    """

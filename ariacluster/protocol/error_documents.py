@@ -8,25 +8,31 @@ from ariacluster.messages import Values, message_or_text, split
 CONTENT_TYPE = "application/problem+json"
 
 MAX_DETAIL_CHARS = 4_000
-"""An error may quote the request, which can have megabytes."""
+"""The longest text in a problem document. An error may quote the request, which can have megabytes."""
 
 
 class Problem(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """RFC 9457, section 3.1, with extension members: `code` (stable, for programs), `field` (the invalid input), `task` (id
-    of the task concerned), and `detail_code` with `detail_values` (to translate `detail`)."""
+    """An error as a problem document (RFC 9457, section 3.1), with extension members."""
 
     title: str
     status: int
     detail: str
+    """An English sentence that says what is wrong and what to do."""
     code: str
+    """The kind of error for programs. It is stable."""
     field: str | None = None
+    """The dotted path of the invalid input, if any."""
     task: str | None = None
+    """The id of the download concerned, if any."""
     detail_code: str = ""
+    """The message code with which a client translates `detail`."""
     detail_values: Values = {}
+    """The values for `detail_code`."""
     type: str = "about:blank"
 
 
 def problem_of(error: AriaClusterError) -> Problem:
+    """Return the problem document that describes an error, with its texts cut to `MAX_DETAIL_CHARS`."""
     code, values = split(error.message if len(error.message) <= MAX_DETAIL_CHARS else "")
     return Problem(
         title=error.title,

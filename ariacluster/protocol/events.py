@@ -19,63 +19,74 @@ PERIOD = 1.0
 """Seconds between two frames of data that changes all the time."""
 
 MAX_TOP = 50
+"""The most downloads that a client can ask for in `Summary.top`."""
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
-    """The first frame. `seq`: number of the latest event. `resumed`: all events after `since` follow; if false, the
-    client must reload what it shows."""
+    """The first frame of every event stream."""
 
     node: NamedId
     version: str
     seq: int
+    """The number of the latest event."""
     resumed: bool
+    """Whether all events after `since` follow. If not, the client must reload what it shows."""
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True, tag="summary"):
-    """Overview of the cluster, sent when it changes. `top`: the fastest downloads, as many as requested (`top=8`), the
-    fastest first."""
+    """A frame with the overview of the cluster, sent whenever that changes."""
 
     status: StatusResource
     top: list[TaskResource] = []
+    """The fastest downloads, the fastest first, as many as requested (`top=8`)."""
     stale: bool = False
 
 
 class Nodes(msgspec.Struct, frozen=True, kw_only=True, tag="nodes"):
-    """Changed nodes, each as an object with its `id` and the changed fields of a `NodeResource`. `whole`: the frame has
-    all nodes and replaces earlier ones. `gone`: ids of removed nodes."""
+    """A frame with the nodes that have changed."""
 
     nodes: list[dict[str, Any]]
+    """One object for each changed node, with its `id` and the changed fields of a `NodeResource`."""
     gone: list[str] = []
+    """The ids of removed nodes."""
     whole: bool = False
+    """Whether the frame has all nodes, and so replaces the earlier frames."""
 
 
 class Tasks(msgspec.Struct, frozen=True, kw_only=True, tag="tasks"):
-    """Changes of the watched tasks, in the format of `Nodes`. The first frame after a task is added has all its
-    fields."""
+    """A frame with the changes of the watched downloads."""
 
     tasks: list[dict[str, Any]]
+    """One object for each changed download, with its `id` and the changed fields of a `TaskResource`.
+
+    The first frame after a download is added has all its fields.
+    """
     gone: list[str] = []
+    """The ids of removed downloads."""
 
 
 class History(msgspec.Struct, frozen=True, kw_only=True, tag="history"):
-    """A new entry of the history. Its `seq` is the event number."""
+    """A frame with a new entry of the history. The entry's `seq` is the event number."""
 
     entry: HistoryEntry
 
 
 class Bye(msgspec.Struct, frozen=True, kw_only=True, tag="bye"):
-    """The node closes the subscription. `reason`: a sentence; `code`: an error code (`slow_reader`, `not_ready` …)."""
+    """The last frame, with which the node closes the subscription."""
 
     code: str
+    """An error code for programs, such as `slow_reader` or `not_ready`."""
     reason: str
+    """The cause as a sentence for users."""
 
 
 Frame = Hello | Summary | Nodes | Tasks | History | Bye
 
 
 class Watch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Message that a client may send over the WebSocket at any time: ids of the tasks to follow, replacing the earlier
-    ones, and the number of fastest downloads."""
+    """A message with which a WebSocket client changes its subscription at any time."""
 
     watch: list[str] = []
+    """The ids of the tasks to follow. They replace the earlier ones."""
     top: int = 0
+    """The number of fastest downloads that each summary lists."""

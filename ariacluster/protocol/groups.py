@@ -13,54 +13,72 @@ LISTING_TIMEOUT_S = 600.0
 """A node gives up a listing after this time, so clients must wait longer than for other requests."""
 
 MAX_TREE_ENTRIES = 5_000
+"""The most files and folders that `GroupPreview.tree` lists."""
+
 MAX_NAMED_PATHS = 100
+"""The most paths that one `Paths` lists."""
+
 MAX_NAMED_SKIPPED = 1_000
+"""The most skipped entries that the response to a preview, add or sync lists."""
 
 
 class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Body of `POST /groups` and `/groups/preview`. Exactly one of `url` (a folder, or `hf://ORG/MODEL`) and `text` (a list of
-    links, as for an import) is required. If the group exists, it is synchronized.
+    """A folder, model or named list to download: the body of `POST /groups` and `/groups/preview`.
 
-    `name`: of the group and of its folder in `defaults.dir`; a list needs one. `include`, `exclude`: patterns for paths in the
-    folder. `defaults`: fields for all files, without links; a token is the header `Authorization: Bearer …`, and `force` adds
-    files that don't fit. `hub`: the address of a Hugging Face mirror, by default from the settings; a request with a
-    token must name it. `replace`: download changed files again. `listing`: from a preview, to use the same listing if the
-    node still has it. `detect`: fail with `not_a_folder` unless the first response clearly is a listing.
+    Exactly one of `url` and `text` is required. If the folder was added before, it is synced.
     """
 
     url: str | None = None
+    """The link of a folder, or `hf://ORG/MODEL`."""
     text: str | None = None
+    """A list of links, as for an import."""
     name: str | None = None
+    """The name of the download and of its folder in `defaults.dir`. A list of links needs one."""
     include: list[str] = []
+    """Patterns for the paths in the folder that you want; empty for all."""
     exclude: list[str] = []
+    """Patterns for the paths in the folder that you don't want."""
     defaults: TaskCreate = TaskCreate()
+    """The fields for all files, without links.
+
+    Send a token as the header `Authorization: Bearer …`. With `force`, the files are added even if they don't fit.
+    """
     hub: str = ""
+    """The address of a Hugging Face mirror, by default from the settings. A request with a token must name it."""
     replace: bool = False
+    """Whether to download changed files again."""
     listing: str = ""
+    """The `listing` of a preview, to use the same list of files if the node still has it."""
     detect: bool = False
+    """Whether to fail with `not_a_folder` unless the server's first response clearly lists a folder."""
     sync_every: int | None = None
     """The seconds between later syncs; 0 ends them, and null changes nothing. `replace` turns on replacing for them, too."""
 
 
 class HubResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The server from which a new group gets its model."""
+    """The server from which new models are downloaded: Hugging Face or a mirror."""
 
     address: str
 
 
 class SyncRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Body of `POST /groups/{id}/sync`. `replace`: download changed files again. `dry_run`: only report the changes.
-    `force`: add files that don't fit. `exclude`: patterns for files that the group no longer needs; none is deleted. A list of
-    links has no source, so it can only be synchronized with `exclude`."""
+    """A request to compare a folder with its source and get what is new: the body of `POST /groups/{id}/sync`."""
 
     replace: bool = False
+    """Whether to download changed files again."""
     dry_run: bool = False
+    """Whether to only report the changes."""
     force: bool = False
+    """Whether to add the files even if they don't fit."""
     exclude: list[str] = []
+    """Patterns for files that you no longer need.
+
+    No file is deleted. A list of links has no source, so it can only be synced with this field.
+    """
 
 
 class Paths(msgspec.Struct, frozen=True, kw_only=True):
-    """Some files of a group: their number, their known size, and the first 100 paths in its folder."""
+    """Some files of a folder: their number, their known size, and the first 100 paths, relative to the folder."""
 
     count: int = 0
     total_bytes: int = 0
@@ -68,75 +86,88 @@ class Paths(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Changes(msgspec.Struct, frozen=True, kw_only=True):
-    """How the source differs from a group. `new` files are downloaded, and so are `retried` ones, which have failed or are
-    missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay.
-    `renamed`: those of the new files whose path at the source can't be used, by the path that they get.
-    `unverified_count`: those of the unchanged files for which the server gave no checksum, date or ETag to compare.
-    `mixed_count`: files that come from the latest commit of a model, while its changed files keep an older one."""
+    """The differences between a source and the folder that is downloaded from it."""
 
     new: Paths = Paths()
+    """The files that only the source has. They are downloaded."""
     retried: Paths = Paths()
+    """The files that have failed or are missing on disk. They are downloaded again."""
     changed: Paths = Paths()
+    """The files that have changed at the source. They are downloaded again only with `replace`."""
     gone: Paths = Paths()
+    """The files that the source no longer has. They stay in the folder."""
     renamed: Paths = Paths()
+    """The new files whose path at the source can't be used, listed by the path that they get."""
     unchanged_count: int = 0
     unverified_count: int = 0
+    """The number of unchanged files for which the server gave no checksum, date or ETag to compare."""
     mixed_count: int = 0
+    """The number of files that come from the latest commit of a model, while its changed files keep an older one."""
     dropped: Paths = Paths()
-    """Files that were not downloaded and leave the group, because they are excluded or gone from the source."""
+    """The files that were not downloaded and no longer will be, because they are excluded or gone from the source."""
     skipped: SkippedResource = SkippedResource()
     """Entries of the source that can't be read or saved."""
 
 
 class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A file, or a folder with the totals of all files in it. `unsized_count`: files that `total_bytes` lacks."""
+    """A file in a preview, or a folder with the totals of all files in it."""
 
     path: str
     is_folder: bool = False
     total_bytes: int = 0
     file_count: int = 1
     unsized_count: int = 0
+    """The number of files whose size is unknown, and so is missing from `total_bytes`."""
 
 
 class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
-    """The files that a request selects. `tree`: at most 5,000 entries, the upper levels first. `excluded_count`: files that the
-    patterns leave out. `folder`: where they go, relative to the download folder of `deliver_to_name`. `group`: the id of the
-    group, if it exists. `space_problem`: why the files don't fit, empty if they do. `free_bytes`: on the fullest target,
-    if known."""
+    """The files that a request selects, and where they would go: the response to `POST /groups/preview`."""
 
     name: str
     folder: str
+    """Where the files go, relative to the download folder of `deliver_to_name`."""
     source: str
     revision: str = ""
     listing: str = ""
+    """The id of this list of files. Send it with `POST /groups`, so that the source need not be listed again."""
     file_count: int
     total_bytes: int
     unsized_count: int = 0
     excluded_count: int = 0
+    """The number of files that the patterns leave out."""
     tree: list[TreeEntry]
+    """At most 5,000 files and folders, the upper levels first."""
     deliver_to_name: str = ""
     keepers: list[str] = []
     """The names of all nodes that will get the files."""
     free_bytes: int | None = None
+    """The free space on the fullest target, if known."""
     space_problem: str = ""
+    """Why the files don't fit; empty if they do."""
     space_problem_code: str = ""
     space_problem_values: Values = {}
     group: str | None = None
+    """The id of the download, if the folder was added before."""
     changes: Changes
 
 
 class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The group after it was `created` or synchronized. `space_problem`: of a dry run, as in a preview."""
+    """The result of adding or syncing a folder, model or named list."""
 
     task: TaskResource
     created: bool = False
+    """Whether the download is new. Otherwise, an existing one was synced."""
     target: str | None = None
-    """The nodes that the request wants the files on, as in `deliver_to`. None for a sync."""
+    """The nodes that the request wants the files on, as in `deliver_to`; null for a sync."""
     new_keepers: list[str] = []
-    """The names of the nodes that the request has added to the keepers of an existing group."""
+    """The names of the further nodes that keep an existing folder because of this request."""
     suggests_hf_cache: bool = False
-    """It is the only model in the list, and no node has the setting `hf_cache`, with which programs would find it."""
+    """Whether to suggest the setting `hf_cache`, with which programs find models.
+
+    That is so if this is the only model in the list, and no node has the setting.
+    """
     space_problem: str = ""
+    """For a dry run: why the files don't fit; empty if they do."""
     space_problem_code: str = ""
     space_problem_values: Values = {}
     changes: Changes

@@ -6,7 +6,7 @@ import msgspec
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Asks a node to join another cluster. Send it without `confirm` first."""
+    """A request that this node join another cluster. Send it without `confirm` first."""
 
     target: Annotated[str, msgspec.Meta(max_length=1000)] = ""
     """`HOST[:PORT]` of a node in the other cluster, or an invitation. Empty: the only other cluster on the network."""
@@ -18,12 +18,17 @@ class JoinResource(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a request to join. Nothing has moved unless `outcome` is `joined`."""
 
     outcome: Literal["joined", "question", "elsewhere"]
-    """`question`: show the sentences, and repeat the request with `confirm`. `elsewhere`: the other cluster has to move."""
+    """The result: `joined`, `question` or `elsewhere`.
+
+    For `question`, show the sentences, and repeat the request with `confirm`. `elsewhere` means that the other cluster has to
+    move instead.
+    """
     sentences: list[str]
-    """For the user, in English. `sentence_codes` and `sentence_values` have them as messages."""
+    """The result or question for the user, in English. `sentence_codes` and `sentence_values` have it for translation."""
     sentence_codes: list[str]
     sentence_values: list[dict[str, Any]]
     confirm: str = ""
+    """For `question`: the value to send back if the user answers with yes."""
     command: str = ""
     """For `elsewhere`: the command that the owner of `machine` has to run there."""
     machine: str = ""

@@ -1,4 +1,4 @@
-"""Requests and resources of the lock: the password, logins and tokens."""
+"""Requests and responses about the cluster's lock, its password, logins and tokens, and the rule for a new password."""
 
 from datetime import datetime
 from typing import Annotated, Literal
@@ -9,14 +9,18 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol.cluster_resources import NamedId
 
 Scope = Literal["downloads", "admin"]
-"""`downloads`: tasks, files, events, metrics and aria2's RPC. `admin`: also settings, nodes, tokens and the cluster."""
+"""The rights of a token.
 
-MIN_PASSWORD_CHARS, MAX_PASSWORD_CHARS = 8, 1_000
-"""The minimum is that of NIST SP 800-63B, revision 3."""
+`downloads` covers tasks, files, events, metrics and aria2's RPC. `admin` also covers settings, nodes, tokens and the cluster.
+"""
 
-MAX_TOKEN_NAME_CHARS = 32
+MIN_PASSWORD_CHARS = 8
+"""The shortest password that NIST SP 800-63B, revision 3, allows."""
+
+MAX_PASSWORD_CHARS = 1_000
 
 Address = Annotated[str, msgspec.Meta(max_length=64)]
+"""An IP address as text."""
 
 
 def check_new_password(password: str) -> None:
@@ -26,54 +30,65 @@ def check_new_password(password: str) -> None:
 
 
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `POST /login`. `link_code` replaces the password: it is the part after `#` of a link from `POST /login/links`.
-    `visitor`: the IP address that a wrong password counts against, if the node's web app asks for somebody else. It is ignored
-    without the owner token."""
+    """A login with the password or a one-time link: the body of `POST /login`."""
 
     password: str = ""
     link_code: str | None = None
+    """The part after `#` of a link from `POST /login/links`. It replaces the password."""
     visitor: Address = ""
+    """The IP address that a wrong password counts against, if the node's web app asks for somebody else.
+
+    It is ignored without the owner token.
+    """
 
 
 class LockRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `POST /cluster/lock`. `confirm` comes from `GET /cluster/lock`."""
+    """A request to lock the cluster with a password: the body of `POST /cluster/lock`."""
 
     password: str
     confirm: str
+    """The value from `GET /cluster/lock`, which shows that you have checked the current plan."""
 
 
 class PasswordRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `PUT /cluster/password`. Only the owner may leave out `old_password`. `visitor`: as for a login."""
+    """A new password for the cluster: the body of `PUT /cluster/password`."""
 
     password: str
     old_password: str | None = None
+    """The current password. Only the node's owner may leave it out."""
     visitor: Address = ""
+    """The IP address that a wrong password counts against, as for a login."""
 
 
 class TokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `POST /tokens`. `name`: up to 32 letters, digits, dots, dashes and underscores."""
+    """A request for a new token: the body of `POST /tokens`."""
 
     name: str
+    """The token's name: up to 32 letters, digits, dots, dashes and underscores."""
     scope: Scope = "downloads"
 
 
 class AccessResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The rights of the request's credential. `scope`: null if it has none; everybody has `admin` in an open cluster.
-    `owner`: it is the owner token of this node or, while the cluster is open, a session from a link of `ariacluster ui`.
-    The other fields are those that the node announces to everybody."""
+    """The rights of the request's credential, and the facts that the node announces to everybody."""
 
     locked: bool
     scope: Scope | None
+    """The scope of the credential; null if it has none. Everybody has `admin` in an open cluster."""
     owner: bool
+    """Whether the credential is an owner's.
+
+    That is the owner token of this node or, while the cluster is open, a session from a link of `ariacluster ui`.
+    """
     cluster_id: str = ""
     node: NamedId
     version: str
 
 
 class SessionResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A login. `session` works like an `admin` token until it expires or the password changes."""
+    """The result of a login."""
 
     session: str
+    """A secret that works like an `admin` token until it expires or the password changes."""
     expires_at: datetime
 
 
@@ -97,19 +112,15 @@ class LockSetting(msgspec.Struct, frozen=True, kw_only=True):
     """A setting with which a stranger could do lasting harm, and that differs from its default."""
 
     name: str
-    """The default options of aria2 clients are named `rpc_options.NAME`."""
+    """The name of the setting. The default options of aria2 clients are named `rpc_options.NAME`."""
     value: str
-    """Without its secrets."""
+    """The value of the setting, without its secrets."""
     reset: bool
-    """Whether locking resets it, because no owner of a current node has set it."""
+    """Whether locking resets the setting, because no owner of a current node has set it."""
 
 
 class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The things to check before locking, because anybody could add them to an open cluster.
-
-    `tokens`: names of the tokens that end if the cluster is `locked` already. `confirm`: value for `POST /cluster/lock`,
-    which is refused if the members, settings or tokens have changed since.
-    """
+    """The things to check before locking, because anybody could add them to an open cluster."""
 
     locked: bool
     members: list[LockMember]
@@ -117,18 +128,22 @@ class LockPlanResource(msgspec.Struct, frozen=True, kw_only=True):
     """The notification targets, for clients that don't know `settings`."""
     settings: list[LockSetting] = []
     paused_downloads: int = 0
-    """Unfinished downloads that locking pauses: they were added or changed without a credential or on a removed node, and
-    have a new link, use a proxy or may replace files."""
+    """The number of unfinished downloads that locking pauses.
+
+    They were added or changed without a credential or on a removed node, and have a new link, use a proxy or may replace files.
+    """
     tokens: list[str]
+    """The names of the tokens that end if the cluster is `locked` already."""
     confirm: str
+    """The value for `POST /cluster/lock`, which is refused if the nodes, settings or tokens have changed since."""
 
 
 class AccessChangeResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A change that all online nodes enforce. `offline`: names of the others, which keep the old rules until they meet
-    another member."""
+    """The result of changing the lock, the password or a token. All online nodes enforce the change."""
 
     locked: bool
     offline: list[str]
+    """The names of the offline nodes, which keep the old rules until they meet another node of the cluster."""
 
 
 class TokenResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,6 +155,7 @@ class TokenResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NewTokenResource(TokenResource, frozen=True, kw_only=True):
-    """A new token. `token` is its secret, which is never shown again."""
+    """A new token with its secret."""
 
     token: str
+    """The secret, which is never shown again."""

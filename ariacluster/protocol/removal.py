@@ -9,28 +9,28 @@ from ariacluster.units import format_size
 
 
 class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /nodes/{id}/removal`: the effects of removing a node."""
+    """The effects of removing a node: the response to `GET /nodes/{id}/removal`."""
 
     node: NamedId
     is_member: bool = True
-    """False if the node was removed earlier. You can still say where its files go."""
+    """Whether the node still belongs to the cluster. For a removed node, you can still say where its files go."""
     online: bool = False
     lost: OnlyCopiesResource | None = None
     """The finished downloads whose files no other node has."""
     settings: list[str] = []
     """The settings that name the node."""
     deliveries: int = 0
-    """The downloads that are meant for the node, and the folders that it keeps."""
+    """The number of downloads that are meant for the node, and of folders that it keeps."""
     pinned: int = 0
-    """The downloads that no other node may run, because of their `node` or their `tags`."""
+    """The number of downloads that no other node may run, because of their `node` or their `tags`."""
     short_of_copies: int = 0
-    """The downloads that ask for more `copies` than the other nodes can keep."""
+    """The number of downloads that ask for more `copies` than the other nodes can keep."""
     targets: list[str] = []
-    """The nodes that can take its place, the responding one first. Each is a value for `deliver_to`."""
+    """The nodes that can replace the removed one, the responding node first. Each is a value for `deliver_to`."""
     recovery: RecoveryResource | None = None
-    """Set if the cluster has no majority without the node. `POST /cluster/recover` must come first then."""
+    """The effects of `POST /cluster/recover`, which must come first if the cluster has no majority without the node."""
     recovery_refusal: str = ""
-    """Why the sender of the request may not do that, as a message; empty if it may."""
+    """A message that says why the sender of the request may not recover the cluster; empty if it may."""
 
     @property
     def needs_target(self) -> bool:
@@ -39,7 +39,7 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def choices(self) -> dict[str, str]:
-        """The answers to that question: messages by their value for `deliver_to`."""
+        """The places where the node's files can go from now on: a message for each possible value of `deliver_to`."""
         choices = {target: message("remove.to_node", node=target) for target in self.targets}
         choices[STAY] = "remove.stay"
         choices.setdefault(self.node.name, message("remove.wait", node=self.node.name))
@@ -48,7 +48,8 @@ class RemovalResource(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def effects(self) -> list[str]:
         """Messages about the files that are lost, and about everything that names the node."""
-        name, effects = self.node.name, []
+        name = self.node.name
+        effects = []
         if lost := self.lost:
             size = format_size(lost.total_bytes)
             effects.append(message("remove.lost", node=name, n=lost.count, size=size, names=lost.names))

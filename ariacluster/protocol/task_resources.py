@@ -1,10 +1,12 @@
 """The API's responses about tasks: their progress, files, copies and failures.
 
-Fields have the names that the original Aria Cluster gave them, so that its scripts keep working.
-Sizes in bytes, speeds in bytes per second, times in RFC 3339 (UTC), `progress` and loads in percent.
+Fields have the names that the original Aria Cluster gave them, so that its scripts keep working. Sizes are in bytes, speeds in
+bytes per second, times in RFC 3339 (UTC), and `progress` and loads in percent.
 
 Texts for users, such as `reason`, are in English. For programs and translations, `reason_code` has the same as a code, and
 `reason_values` its values: `unavailable.draining` and `{"node": "nas"}`. The code is empty if there is no translation.
+
+Users read the docstrings of the structs and their fields in the OpenAPI document, so these say "download" and "folder".
 """
 
 from datetime import datetime
@@ -26,37 +28,47 @@ SERVER_WAITS = ("waiting.unknown_host", "waiting.no_connection")
 
 
 class BatchItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Result for one task: its `id`, or the `problem`. `line`: line number in an import, from 1. `skipped`: options in the
-    import that the cluster sets itself."""
+    """The result for one download of a batch, an import or a bulk action."""
 
     id: str | None = None
+    """The id of the download, if it has one."""
     problem: Problem | None = None
+    """Why the download or the action was refused; null after a success."""
     line: int = 0
+    """For an import: the line of the download in the text, counted from 1."""
     skipped: list[str] = []
+    """For an import: the options that were left out, because the cluster sets them itself."""
 
 
 class BatchResult(msgspec.Struct, frozen=True, kw_only=True):
-    """`results` are in the order of the request."""
+    """The result of adding many downloads in one request."""
 
     accepted: int
     refused: int
     results: list[BatchItem]
+    """One result for each download, in the order of the request."""
 
 
 class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
-    """`done`: ids of the changed tasks. `refused`: the reasons for up to 100 others. The counts include all tasks.
-    `freed_bytes`: size of the deleted files. A retry of those that need attention also lists as `refused` the retried ones
-    that still need it."""
+    """The result of an action on all downloads that match a filter."""
 
     done_count: int
+    """The number of all downloads that were changed."""
     refused_count: int
+    """The number of all downloads for which the action was refused."""
     done: list[str]
+    """The ids of the changed downloads."""
     refused: list[BatchItem]
+    """The reasons for up to 100 refusals.
+
+    If you retry the downloads that need attention, this also lists the retried ones that still need it.
+    """
     freed_bytes: int = 0
+    """The size of the deleted files."""
     freed_on: list[str] = []
     """The names of the nodes on which files are deleted."""
     ended_schedules: int = 0
-    """The number of removed groups that were synced at an interval."""
+    """The number of removed folders that were synced at an interval."""
 
     @staticmethod
     def total(results: list["BulkResult"]) -> "BulkResult":
@@ -73,19 +85,21 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed attempt. `error_code`: aria2's code, or one of the node from 100 on; 0 if there is none. `detail`:
-    the error in aria2's own words, if aria2 found it."""
+    """A failed attempt of a download."""
 
     attempt: int
     node_id: str
     node_name: str
     at: datetime
     kind: str
+    """The cause: `origin`, `node`, `lost`, `link`, `content`, `throttled` or `unreachable`."""
     error_code: int
+    """The error code of aria2, or from 100 on that of the node; 0 if there is none."""
     message: str
     message_code: str = ""
     message_values: Values = {}
     detail: str = ""
+    """The error in aria2's own words, if aria2 found it."""
 
     @property
     def is_connection_failure(self) -> bool:
@@ -99,74 +113,87 @@ class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FileResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A finished file; path relative to the download folder of the task's first location."""
+    """A finished file of a download."""
 
     path: str
+    """The path relative to the download folder of the download's first location."""
     length: int
 
 
 class ResultResource(msgspec.Struct, frozen=True, kw_only=True):
-    """Totals of a completed task, whose `files` lists at most 100 files."""
+    """The totals of a completed download. They count all files, although its `files` lists at most 100."""
 
     total_bytes: int
     file_count: int
 
 
 class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy of a task's files: a node that has it, and the absolute `path` of the file or their folder there.
-
-    `status`: `stored`; `dropping` while it is deleted; `damaged` if files are missing or changed; `away` if their disk is not
-    mounted. `reason` explains the last two, and a deletion that fails. `online`: the files can be read now. `last_seen` and
-    `offline_reason`: only while the node is offline, as for a node. `surplus`: the files leave this node once it has proof of
-    another copy. `verifying`: all its bytes are to be checked; `verified_bytes` are done. `lost_files`: the numbers of the
-    latest files that were missing or changed here, even if they are repaired now.
-    """
+    """A copy of a download's files on one node."""
 
     node: NamedId
     path: str
+    """The absolute path of the file, or of the folder with the files, on that node."""
     online: bool = True
+    """Whether the files can be read now."""
     last_seen: datetime | None = None
+    """When the node last answered; only set while it is offline."""
     status: str = "stored"
+    """The state of the copy.
+
+    It is `stored`, `dropping` while it is deleted, `damaged` if files are missing or changed, or `away` if their disk is not
+    mounted.
+    """
     reason: str = ""
+    """Why the copy is `damaged` or `away`, or why its deletion fails."""
     reason_code: str = ""
     reason_values: Values = {}
     surplus: bool = False
+    """Whether the files will be deleted from this node once it has proof of another copy."""
     in_doubt: bool = False
-    """A file was touched before its digests were known, so nothing can show that it is intact."""
+    """Whether a file was touched before its digests were known, so that nothing can show that it is intact."""
     verifying: bool = False
+    """Whether a check of all bytes of this copy is pending or running."""
     verified_bytes: int = 0
+    """The bytes that the running check has read so far."""
     lost_files: list[int] = []
+    """The numbers of the latest files that were missing or changed here, even if they are repaired now."""
     kept_files: list[str] = []
-    """The first files of a group that differ from its download here, such as those that you have edited. They stay as they
-    are, and `reason` says so."""
+    """The first few files of a folder that differ from the download here, such as those that you have edited.
+
+    They stay as they are, and `reason` says so.
+    """
     offline_reason: str = ""
+    """`asleep` or `stopped` if the node is offline and that is normal, else empty."""
 
 
 class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that is to get a task's files, or those that its copy lacks.
-
-    `status`: `running`; `waiting` for its turn or for a node; or `failed`, after which it is tried again. `reason`: what it
-    waits for, or why it has failed. `reachable`: the node takes files now. `speed` in bytes/s.
-    """
+    """A transfer to a node that is to get a download's files, or those that its copy lacks."""
 
     node: NamedId
     status: str
+    """`running`, `waiting` in the queue or for a node, or `failed`. A failed transfer is tried again."""
     completed_bytes: int = 0
     total_bytes: int = 0
     speed: int = 0
+    """The current speed in bytes per second."""
     reachable: bool = True
+    """Whether the node can take files now."""
     reason: str = ""
+    """Why the transfer waits or has failed."""
     reason_code: str = ""
     reason_values: Values = {}
 
 
 class SkippedEntryResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A file or folder that is missing from a listing, or a folder of which a part is."""
+    """A file or subfolder that a listing has left out, or a subfolder that it could read only in part."""
 
     path: str
-    """Relative to the group's folder; empty for that folder itself."""
+    """The path relative to the downloaded folder; empty for that folder itself."""
     is_blocking: bool
-    """Files may be missing because of it, so the group can't complete until you accept that or a sync can read it."""
+    """Whether files may be missing because of this entry.
+
+    The download then can't complete until you accept that, or a sync can read the entry.
+    """
     reason: str
     reason_code: str = ""
     reason_values: Values = {}
@@ -177,13 +204,18 @@ class SkippedResource(msgspec.Struct, frozen=True, kw_only=True):
 
     count: int = 0
     blocking_count: int = 0
+    """The number of entries that keep the download from completing."""
     entries: list[SkippedEntryResource] = []
-    """The blocking ones come first. A task names about 15, and the response to a preview, add or sync up to 1,000."""
+    """The first entries, beginning with the blocking ones.
+
+    A download names about 15, and the response to a preview, add or sync up to 1,000.
+    """
     accept_with: list[str] = []
-    """Sync the group with these patterns as `exclude` to let it complete without the blocking entries."""
+    """The patterns to send as `exclude` in a sync, so that the download completes without the blocking entries."""
 
     @classmethod
     def of(cls, skipped: Skipped) -> "SkippedResource":
+        """Convert the skipped entries of a stored listing for the API."""
         entries = [
             SkippedEntryResource(path=entry.path, is_blocking=entry.is_blocking, **text_fields("reason", entry.reason))
             for entry in skipped.first
@@ -200,26 +232,27 @@ class SyncScheduleResource(msgspec.Struct, frozen=True, kw_only=True):
     replaces: bool = False
     """Whether changed files are downloaded again."""
     checked_at: datetime
+    """When the folder was last compared with its source."""
     next_check_at: datetime | None = None
-    """None while the group is running, paused or canceled."""
+    """When the next comparison is due; null while the download is running, paused or canceled."""
     problem: str = ""
-    """Why the last check has not brought the group up to date."""
+    """Why the last check has not brought the folder up to date."""
     problem_code: str = ""
     problem_values: Values = {}
 
 
 class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a group. `GET /tasks/{id}/files` has the state of each."""
+    """The files of a downloaded folder, model or named list. `GET /tasks/{id}/files` has the state of each."""
 
     file_count: int
     files_by_status: dict[str, int]
-    """The numbers of `completed`, `failed` and `pending` files; none of them is 0."""
+    """The numbers of `completed`, `failed` and `pending` files. A status without files is left out."""
     keepers: list[NamedId] = []
     """The nodes that must have all files. Of those that share a download folder, one is named."""
     unsized_count: int = 0
-    """Files whose size `total_bytes` lacks."""
+    """The number of files whose size is unknown, and so is missing from `total_bytes`."""
     source: str = ""
-    """The kind of server; empty for a list of links."""
+    """The kind of server, such as `index` or `huggingface`; empty for a list of links."""
     revision: str = ""
     """The commit of the latest listing, if any."""
     include: list[str] = []
@@ -233,39 +266,7 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A task with its live progress.
-
-    `node_id`, `node_name`: the node that runs it or has its files; the original Aria Cluster calls the id `worker_id`.
-    `node`: the only node that may run it, if you have chosen one.
-
-    `reason`: why it runs on this node, or why it waits. `failures`: latest failed attempts. `data_node`: node that has
-    the partial data. `needs_link`: it failed because of its link, which `relink` can replace. `document`: `torrent` or
-    `metalink` if it was uploaded. `secrets`: names of secret values, which are never shown. `total_bytes`: of the files
-    selected by `select-file`; while aria2 runs, of the pieces that contain them.
-
-    `seeding`: `active` or `paused` for a downloaded torrent that has not reached its `seed-ratio` or `seed-time`. `pause`,
-    `resume` and `stop-seeding` change that.
-
-    `file_choice`: with the option `pause-metadata`, `fetching` until the files of its torrent are known, and `ready` while it
-    is paused so that you can choose among them.
-
-    `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
-    other host asks for its login, which `trust` allows. `is_folder_link`: it failed because its link leads to a folder,
-    which can be added as a group. `needs_login`: it failed because its login is missing or wrong, which `trust` replaces.
-
-    `locations`: the copies of its files, once for each node that reaches them, the best first; `stored_bytes`: the most space
-    that all copies take. `damaged`: copies with missing or changed files. `transfers`: the nodes that are to get the files.
-    `delivering`: files are on their way to a node that is reachable, for a delivery, a copy or a repair. `source`: the task
-    whose file this one copies over the LAN, if the server confirms that it is up to date. `can_retry_copies`: the files are
-    gone or out of reach, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or
-    move is pending.
-
-    `deliver_to_name`: `deliver_to` for people, with the name of a node instead of its id.
-    `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
-
-    `group`: set if the task is a group; its progress is that of all its files, or of their delivery while it is `delivering`.
-    Its `locations` have the whole folder.
-    """
+    """A download with its live progress."""
 
     id: str
     url: str
@@ -274,7 +275,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     priority: str
     node_id: str | None
+    """The id of the node that runs the download or has its files."""
     node_name: str | None
+    """The name of the node that runs the download or has its files."""
     aria2_gid: str
     out: str | None
     dir: str
@@ -283,61 +286,102 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     tags: dict[str, str]
     prefer_tags: dict[str, str]
     node: str | None
+    """The only node that may run the download, if you have chosen one."""
     progress: float
     completed_bytes: int
     total_bytes: int
+    """The size of the files that `select-file` selects; while aria2 runs, that of the pieces that contain them."""
     download_speed: int
     connections: int
     error_message: str | None
     attempt: int
     max_attempts: int
     reason: str
+    """Why the download runs on its node, or why it waits."""
     failures: list[AttemptResource]
+    """The latest failed attempts."""
     files: list[FileResource]
     result: ResultResource | None
     created_at: datetime
     updated_at: datetime
     not_before: datetime | None = None
     data_node: str | None = None
+    """The name of the node that has the partial download."""
     deliver_to: str | None = None
     deliver_to_name: str | None = None
+    """`deliver_to` for people, with the name of a node instead of its id."""
     pinned_node_name: str | None = None
     """`node` for people, with the name of the node instead of its id."""
     copies: Copies | None = None
     locations: list[LocationResource] = []
+    """The copies of the files, the best first. A copy is listed once for each node that reaches it."""
     damaged: list[LocationResource] = []
+    """The copies with missing or changed files."""
     partial: list[LocationResource] = []
-    """The nodes that have the finished files of a group that is not downloaded yet. Their `status` is `partial`."""
+    """The nodes that have the finished files of a folder that is not downloaded yet. Their `status` is `partial`."""
     transfers: list[TransferResource] = []
+    """The nodes that are to get the files."""
     stored_bytes: int = 0
+    """The most space that all copies take together."""
     file_type: str | None = None
     delivering: bool = False
+    """Whether files are on their way to a reachable node, for a delivery, a copy or a repair."""
     can_retry_copies: bool = False
+    """Whether `retry` helps, because the files are gone or out of reach, or a copy has failed or is left out."""
     can_cancel_copies: bool = False
+    """Whether a delivery, copy or move is pending, which `cancel` ends."""
     source: str | None = None
+    """The id of the download whose file this one copies over the LAN, if the server confirms that it is up to date."""
     file_choice: str | None = None
+    """The state of your choice among the files of a torrent, with the option `pause-metadata`.
+
+    It is `fetching` until the files are known, and `ready` while the download is paused so that you can choose.
+    """
     needs_link: bool = False
+    """Whether the download has failed because of its link, which `relink` can replace."""
     needs_login: bool = False
+    """Whether the download has failed because its login is missing or wrong, which `trust` replaces."""
     can_keep: bool = False
+    """Whether the download has failed because its file looks like an error page, which `keep` accepts."""
     is_folder_link: bool = False
+    """Whether the download has failed because its link leads to a folder, which `POST /groups` can add."""
     login_host: str | None = None
+    """The other host that asks for the download's login, if it has failed for that reason. `trust` allows that."""
     seeding: str | None = None
+    """`active` or `paused` for a downloaded torrent that has not reached its `seed-ratio` or `seed-time`.
+
+    The actions `pause`, `resume` and `stop-seeding` change that.
+    """
     uploaded_bytes: int = 0
     upload_speed: int = 0
     info_hash: str | None = None
     document: str | None = None
+    """`torrent` or `metalink` if such a file was uploaded."""
     secrets: list[str] = []
+    """The names of the download's secret values. The values themselves are never shown."""
     reason_code: str = ""
     reason_values: Values = {}
     unsynced: bool = False
+    """Whether the responding node has added or changed the download without a leader, and the cluster doesn't know yet."""
     spared_keepers: list[str] = []
-    """While the responding node has no leader: the names of the other nodes that keep the files. Deleting the task there, or
-    pausing a group, doesn't affect them."""
+    """The names of the other nodes that keep the files, while the responding node has no leader.
+
+    If you delete the download or pause a folder at that node, they are not affected.
+    """
     group: GroupResource | None = None
+    """The details of a folder, model or named list; null for other downloads.
+
+    The progress is then that of all its files, or of their delivery while it is `delivering`, and each of the `locations` has
+    the whole folder.
+    """
     worker_id: str | None = None
+    """The same as `node_id`, under the name that the original Aria Cluster uses."""
     attention: str | None = None
-    """Why it needs your attention, if it does: `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_room`,
-    `no_server`, `held` (paused by the cluster), `choice` (of its files) or `outdated` (see `group.sync`)."""
+    """Why the download needs your attention, if it does.
+
+    The values are `failed`, `login`, `lost` (its files), `no_target`, `no_node`, `no_room`, `no_server`, `held` (paused by the
+    cluster), `choice` (of its files) and `outdated` (see `group.sync`).
+    """
 
     @property
     def hosts_to_trust(self) -> list[str]:
@@ -375,14 +419,16 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file that is being downloaded; path relative to the download folder. `number`: as in `select-file`; 0 for a
-    Metalink, of which only the selected files are listed."""
+    """A file that is being downloaded."""
 
     path: str
+    """The path relative to the download folder."""
     length: int
     completed: int
+    """The bytes that are downloaded so far."""
     selected: bool = True
     number: int = 1
+    """The file's number in `select-file`; 0 for a Metalink, of which only the selected files are listed."""
 
 
 class LiveServer(msgspec.Struct, frozen=True, kw_only=True):
@@ -393,45 +439,51 @@ class LiveServer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that fetches a part of a download through its uplink. `downloaded`: bytes that it has fetched from the server
-    in the current attempt; `speed` in bytes/s."""
+    """A node that fetches a part of a download through its own internet connection (its uplink)."""
 
     id: str
     name: str
     uplink: str
     downloaded: int
+    """The bytes that the node has fetched from the server in the current attempt."""
     speed: int
+    """The current speed in bytes per second."""
 
 
 class LivePeer(msgspec.Struct, frozen=True, kw_only=True):
-    """A BitTorrent peer, with its speeds in bytes/s. `client`: its peer id, percent-encoded. `choked`: aria2 currently sends it
-    nothing; `choking`: it currently sends nothing."""
+    """A BitTorrent peer, with its speeds in bytes per second."""
 
     address: str
     port: int
     client: str
+    """The peer id, percent-encoded."""
     speed: int
     upload_speed: int
     seeder: bool
     choked: bool
+    """Whether aria2 currently sends nothing to the peer."""
     choking: bool
+    """Whether the peer currently sends nothing to aria2."""
 
 
 class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /tasks/{id}/live`: aria2's details of a running download; any node can be asked. `pieces`: aria2's bitfield
-    in hex, the highest bit is the first piece; empty if unknown. Unless the task downloads or seeds, all fields are empty,
-    except for the `files` of a torrent. `files` lists as many of `file_count` files as fit into a response. `nodes`: the
-    task's own node, then its relays; empty unless a relay has fetched something."""
+    """The details that aria2 has about a running download. Any node answers `GET /tasks/{id}/live`.
+
+    Unless it downloads or seeds, all fields are empty, except for the `files` of a torrent.
+    """
 
     id: str
     running: bool
     piece_length: int = 0
     piece_count: int = 0
     pieces: str = ""
+    """The finished pieces as aria2's bitfield in hex, whose highest bit is the first piece; empty if unknown."""
     files: list[LiveFile] = []
+    """As many of the `file_count` files as fit into a response."""
     file_count: int = 0
     servers: list[LiveServer] = []
     nodes: list[LiveNode] = []
+    """The node that runs the download, then its relays; empty unless a relay has fetched something."""
     peers: list[LivePeer] = []
     trackers: list[str] = []
     seeders: int = 0
@@ -440,20 +492,27 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 FILE_STATES = ("pending", "downloading", "completed", "failed", "missing", "kept")
+"""The values of `TaskFileResource.status`."""
 
 
 class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A file of a task. `index`: as in `GET /tasks/{id}/files/{index}`, from 1. `path`: relative to the download folder;
-    `name`: relative to the task's `dir`. `available`: bytes from the start that are there now."""
+    """One file of a download, finished or not."""
 
     index: int
+    """The file's number in `GET /tasks/{id}/files/{index}`, counted from 1."""
     path: str
+    """The path relative to the download folder."""
     name: str
+    """The path relative to the download's `dir`."""
     length: int
     available: int
+    """The number of bytes from the start of the file that can be read now."""
     status: str = "completed"
-    """One of `FILE_STATES`. A file that is `missing` was downloaded, but has been deleted or changed on this node since. A
-    group's file is `kept` if a keeper has other bytes under its name, such as your edit."""
+    """`pending`, `downloading`, `completed`, `failed`, `missing` or `kept`.
+
+    A `missing` file was downloaded, but has been deleted or changed on this node since. A folder's file is `kept` if a node has
+    other bytes under its name, such as your edit.
+    """
     error: str = ""
     """Why the file has failed, is missing or is kept."""
     error_code: str = ""
@@ -461,26 +520,28 @@ class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):
-    """`GET /tasks/{id}/files`. `node`: the node that has the files, null if there are none yet. `folder`: its download
-    folder. `files` is one page of the `file_count` files; at most 100 of a torrent while the node is offline.
-    `complete`: the download has ended."""
+    """One page of the files of a download, and where they are: the response to `GET /tasks/{id}/files`."""
 
     id: str
     node: NamedId | None = None
+    """The node that has the files; null if there are none yet."""
     folder: str = ""
+    """The download folder of that node."""
     complete: bool = False
+    """Whether the download has ended."""
     online: bool = True
     last_seen: datetime | None = None
     offline_reason: str = ""
     file_count: int = 0
     total_bytes: int = 0
     files: list[TaskFileResource] = []
+    """One page of the `file_count` files. While the node is offline, at most 100 files of a torrent are known."""
     next_after: int | None = None
     """The parameter `after` for the next page; null on the last one."""
 
 
 class ShareResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A link to files of a task, for people without access to the web app."""
+    """A link to the files of a download, for people without access to the web app."""
 
     url: str
     expires_at: datetime

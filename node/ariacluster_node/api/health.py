@@ -20,13 +20,15 @@ NO_LEADER = Parameter(
 
 
 class Health(msgspec.Struct, frozen=True):
-    """`status` is `alive` or `ready`."""
+    """The result of a successful health check."""
 
     status: str
+    """`alive` or `ready`."""
 
 
 @routes.operation("get", paths.LIVEZ, "Check whether the process is running", Health, local=True, scope="public")
 async def livez(_request: web.Request) -> web.Response:
+    """Return 200 as long as the process answers at all."""
     return json_response(Health("alive"))
 
 

@@ -1,5 +1,6 @@
 """Build the OpenAPI 3.1 document from the declared routes and their types, and serve it with a page that shows it."""
 
+import asyncio
 import re
 from functools import cache
 from importlib import resources
@@ -26,12 +27,14 @@ from ariacluster_node.api import (
     settings,
     tasks,
 )
+from ariacluster_node.api.field_descriptions import describe_fields
 from ariacluster_node.api.request_parsing import check_query
 from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes, needs
 
 routes = Routes()
 
 Schemas = dict[Any, Json]
+"""The JSON Schema of each request or response type, usually as a reference into `components`."""
 
 REF = "#/components/schemas/{name}"
 
@@ -50,6 +53,7 @@ HEADERS: Json = {
         "schema": {"type": "string", "enum": ["true", "false"]},
     },
 }
+"""The descriptions of response headers by name. `Operation.headers` refers to them."""
 
 DESCRIPTION = """One download queue for all machines of a LAN. Every node answers for the whole cluster.
 
@@ -71,8 +75,10 @@ PAGE_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
     "frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
 )
+"""The Content-Security-Policy of the documentation page: it loads nothing from other sites."""
 
 FILES = {"page.html": "text/html", "page.js": "text/javascript", "page.css": "text/css"}
+"""The media type of each file in `docs_page/`."""
 
 
 def operations() -> list[Operation]:
@@ -96,12 +102,13 @@ def operations() -> list[Operation]:
 
 @cache
 def document() -> Json:
-    """Return the OpenAPI document."""
+    """Return the OpenAPI document. The first call reads source files, for the descriptions of fields."""
     types = {error_documents.Problem}
     for operation in operations():
         types |= {kind for kind in (_response_type(operation), operation.body) if kind is not None and kind is not str}
     ordered = sorted(types, key=str)
     references, components = msgspec.json.schema_components(ordered, ref_template=REF)
+    describe_fields(ordered, components)
     schemas: Schemas = dict(zip(ordered, references, strict=True))
     described: Json = {}
     for operation in operations():
@@ -125,6 +132,7 @@ def document() -> Json:
 
 
 def _response_type(operation: Operation) -> Any:
+    """Return the type of the response's content, without the media types that `Operation.response` may list."""
     return operation.response[-1] if isinstance(operation.response, tuple) else operation.response
 
 
@@ -137,11 +145,12 @@ def _operation_id(operation: Operation) -> str:
 
 
 def _operation(operation: Operation, schemas: Schemas) -> Json:
+    """Return the OpenAPI Operation Object for one request."""
     described: Json = {
         "operationId": _operation_id(operation),
         "tags": [operation.path.split("/")[1].split(".")[0]],
         "summary": operation.summary,
-        # The empty alternative stands for an open cluster.
+        # The empty alternative means that a request needs no token while the cluster is open.
         "security": [] if operation.scope == "public" else [{"token": [operation.scope]}, {}],
         "parameters": [_parameter(parameter) for parameter in operation.all_parameters()],
         "responses": _successes(operation, schemas) | _errors(operation, schemas),
@@ -172,6 +181,7 @@ def _parameter(parameter: Parameter) -> Json:
 
 
 def _successes(operation: Operation, schemas: Schemas) -> Json:
+    """Return the descriptions of the successful responses by HTTP status."""
     responses = {str(operation.status): _response(operation, schemas)}
     if operation.standalone_status:
         description = "The node has no leader. It has stored the change, and hands it over to the cluster later."
@@ -180,6 +190,7 @@ def _successes(operation: Operation, schemas: Schemas) -> Json:
 
 
 def _response(operation: Operation, schemas: Schemas) -> Json:
+    """Return the OpenAPI Response Object for a success, with its content and headers."""
     names = list(operation.headers)
     kind = _response_type(operation)
     if isinstance(operation.response, tuple):  # not JSON
@@ -224,6 +235,7 @@ def _errors(operation: Operation, schemas: Schemas) -> Json:
 
 @cache
 def _encoded() -> bytes:
+    """Return the OpenAPI document as JSON."""
     return msgspec.json.encode(document())
 
 
@@ -234,12 +246,15 @@ def _file(name: str) -> bytes:
 
 @routes.operation("get", paths.OPENAPI, "Get this API's OpenAPI document", dict[str, Any], local=True, scope="public")
 async def openapi(request: web.Request) -> web.Response:
+    """Send the OpenAPI document as JSON."""
     check_query(request)
-    return web.Response(body=_encoded(), content_type="application/json")
+    # The first call reads and parses source files, which must not block the event loop.
+    return web.Response(body=await asyncio.to_thread(_encoded), content_type="application/json")
 
 
 @routes.operation("get", paths.DOCS, "Show this API in the browser", ("text/html", str), local=True, scope="public")
 async def page(request: web.Request) -> web.Response:
+    """Send the HTML page that shows the OpenAPI document."""
     check_query(request)
     return _page("page.html")
 
@@ -247,12 +262,14 @@ async def page(request: web.Request) -> web.Response:
 @routes.get(paths.DOCS + "/page.js")
 @needs("public")
 async def script(_: web.Request) -> web.Response:
+    """Send the JavaScript of the documentation page."""
     return _page("page.js")
 
 
 @routes.get(paths.DOCS + "/page.css")
 @needs("public")
 async def style(_: web.Request) -> web.Response:
+    """Send the style sheet of the documentation page."""
     return _page("page.css")
 
 

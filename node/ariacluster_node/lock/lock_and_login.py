@@ -15,7 +15,6 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, 
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import sensitive_values, setting_text
 from ariacluster.protocol.lock import (
-    MAX_TOKEN_NAME_CHARS,
     AccessChangeResource,
     LockMember,
     LockPlanResource,
@@ -58,6 +57,8 @@ CONFIRM_TIMEOUT_S = 6.0
 RETRY_DELAY_S = 0.2
 
 IDLE_INTERVAL_S = 3600.0
+
+MAX_TOKEN_NAME_CHARS = 32
 
 _TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS - 1}}}")
 

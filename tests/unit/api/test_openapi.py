@@ -80,6 +80,15 @@ def test_description_is_complete() -> None:
             assert named == set(re.findall(r"{(\w+)}", path))
 
 
+def test_fields_are_described_by_their_docstrings() -> None:
+    schemas = document()["components"]["schemas"]
+    assert schemas["TaskCreate"]["properties"]["not_before"]["description"] == "The earliest start."
+    assert "description" in schemas["MoveRequest"]["properties"]["from"], "a field with another name in JSON"
+    assert "description" in schemas["LivePeer"]["properties"]["choked"], "a struct inside another one"
+    assert "description" in schemas["Hello"]["properties"]["resumed"], "a struct in a union"
+    assert "\n" not in schemas["TaskResource"]["properties"]["attention"]["description"]
+
+
 def test_examples_are_valid() -> None:
     for operation in operations():
         if operation.body is not None:

@@ -1,6 +1,7 @@
-// Shows openapi.json. Everything is set as text: what the document says is never markup.
+// Renders openapi.json as a page. All content is set as text, so nothing in the document can become markup.
 "use strict";
 
+// Create an element. `tag` may have classes as in CSS: "td.kind".
 const make = (tag, text, ...children) => {
   const [name, ...classes] = tag.split(".");
   const element = document.createElement(name);
@@ -10,16 +11,15 @@ const make = (tag, text, ...children) => {
   return element;
 };
 
-const nameOf = (schema) => (schema.$ref ? schema.$ref.split("/").pop() : "");
-
-const kindOf = (schema) => {
+// Describe the type of a JSON Schema in words, such as "list of TaskResource" or "integer from 1 to 1000".
+const typeText = (schema) => {
   if (!schema) return "";
-  if (schema.$ref) return nameOf(schema);
-  if (schema.anyOf) return schema.anyOf.map(kindOf).join(" or ");
-  if (schema.type === "array") return `list of ${kindOf(schema.items) || "anything"}`;
+  if (schema.$ref) return schema.$ref.split("/").pop();
+  if (schema.anyOf) return schema.anyOf.map(typeText).join(" or ");
+  if (schema.type === "array") return `list of ${typeText(schema.items) || "anything"}`;
   if (schema.enum) return schema.enum.map((value) => JSON.stringify(value)).join(", ");
   if (schema.type === "object" && schema.additionalProperties)
-    return `object of ${kindOf(schema.additionalProperties) || "anything"}`;
+    return `object of ${typeText(schema.additionalProperties) || "anything"}`;
   const bounds = [
     schema.minimum !== undefined ? `from ${schema.minimum}` : "",
     schema.maximum !== undefined ? `to ${schema.maximum}` : "",
@@ -27,108 +27,94 @@ const kindOf = (schema) => {
   return [schema.type || "anything", schema.format, ...bounds].filter(Boolean).join(" ");
 };
 
-const row = (name, kind, told, star) => {
-  const first = make("td", "", make("code", name));
-  if (star) first.append(make("span.star", " *"));
-  return make("tr", "", first, make("td.kind", kind), make("td", told || ""));
+// Create the table row of a parameter, field or response. A star marks a required one.
+const row = (name, type, description, isRequired) => {
+  const nameCell = make("td", "", make("code", name));
+  if (isRequired) nameCell.append(make("span.star", " *"));
+  return make("tr", "", nameCell, make("td.kind", type), make("td", description || ""));
 };
 
-const fields = (schema) => {
+// Return the description of a field, followed by its default.
+const fieldText = (field) => {
+  const parts = [];
+  if (field.description) parts.push(field.description);
+  if (field.default !== undefined) parts.push(`Default: ${JSON.stringify(field.default)}`);
+  return parts.join(" ");
+};
+
+const fieldTable = (schema) => {
   const required = new Set(schema.required || []);
-  return make(
-    "table",
-    "",
-    ...Object.entries(schema.properties || {}).map(([name, field]) =>
-      row(
-        name,
-        kindOf(field),
-        field.description || (field.default === undefined ? "" : `default ${JSON.stringify(field.default)}`),
-        required.has(name),
-      ),
-    ),
+  const rows = Object.entries(schema.properties || {}).map(([name, field]) =>
+    row(name, typeText(field), fieldText(field), required.has(name)),
   );
+  return make("table", "", ...rows);
 };
 
-const operation = (path, method, about) => {
+const parameterRow = (parameter) =>
+  row(parameter.name, typeText(parameter.schema), parameter.description, parameter.required);
+
+const responseRow = ([status, response]) => {
+  const types = Object.values(response.content || {}).map((media) => typeText(media.schema));
+  return row(status, types.join(", "), response.description);
+};
+
+const curlCommand = (path, method, example) =>
+  `curl -s localhost:${location.port || 80}${path} -X ${method.toUpperCase()} -H 'Content-Type: application/json' \\\n     -d '${JSON.stringify(example)}'`;
+
+// Create the collapsible entry of one request. The search box looks for its text in `dataset.words`.
+const operationEntry = (path, method, operation) => {
   const body = make("div");
-  const part = (title, ...children) => body.append(make("h3", title), ...children);
-  const scope = about.security[0]?.token[0];
-  part("In a locked cluster", make("p", scope ? `Needs a token with the scope ${scope}.` : "Needs no token."));
-  if (about.parameters.length) {
-    part(
-      "Parameters",
-      make("table", "", ...about.parameters.map((p) => row(p.name, kindOf(p.schema), p.description, p.required))),
-    );
+  const addPart = (title, content) => body.append(make("h3", title), content);
+  const scope = operation.security[0]?.token[0];
+  addPart("In a locked cluster", make("p", scope ? `Needs a token with the scope ${scope}.` : "Needs no token."));
+  if (operation.parameters.length) addPart("Parameters", make("table", "", ...operation.parameters.map(parameterRow)));
+  if (operation.requestBody) {
+    const media = operation.requestBody.content["application/json"];
+    addPart("Body", make("p", typeText(media.schema)));
+    if (media.example) body.append(make("pre", curlCommand(path, method, media.example)));
   }
-  if (about.requestBody) {
-    const media = about.requestBody.content["application/json"];
-    part("Body", make("p", kindOf(media.schema)));
-    if (media.example) {
-      body.append(
-        make(
-          "pre",
-          `curl -s localhost:${location.port || 80}${path} -X ${method.toUpperCase()} -H 'Content-Type: application/json' \\\n     -d '${JSON.stringify(media.example)}'`,
-        ),
-      );
-    }
-  }
-  part(
-    "Answers",
-    make(
-      "table",
-      "",
-      ...Object.entries(about.responses).map(([status, answer]) =>
-        row(
-          status,
-          Object.values(answer.content || {})
-            .map((media) => kindOf(media.schema))
-            .join(", "),
-          answer.description,
-        ),
-      ),
-    ),
-  );
-  const head = make("summary", "", make("span.method", method), make("code", path), make("span.told", about.summary));
-  const whole = make("details", "", head, body);
-  whole.dataset.words = `${method} ${path} ${about.summary}`.toLowerCase();
-  return whole;
+  addPart("Answers", make("table", "", ...Object.entries(operation.responses).map(responseRow)));
+  const summary = make("span.summary", operation.summary);
+  const entry = make("details", "", make("summary", "", make("span.method", method), make("code", path), summary), body);
+  entry.dataset.words = `${method} ${path} ${operation.summary}`.toLowerCase();
+  return entry;
+};
+
+// Create the collapsible entry of one request or response type.
+const schemaEntry = ([name, schema]) => {
+  const body = make("div", "", make("p.about", schema.description || ""), fieldTable(schema));
+  const entry = make("details", "", make("summary", "", make("code", name)), body);
+  entry.id = name;
+  entry.dataset.words = name.toLowerCase();
+  return entry;
+};
+
+// Hide the entries that don't contain the search text, and the sections that become empty.
+const applyFilter = (main, text) => {
+  const wanted = text.trim().toLowerCase();
+  for (const entry of main.querySelectorAll("details")) entry.hidden = !entry.dataset.words.includes(wanted);
+  for (const section of main.querySelectorAll("section")) section.hidden = !section.querySelector("details:not([hidden])");
 };
 
 const show = (api) => {
   const main = document.getElementById("main");
   document.getElementById("version").textContent = api.info.version;
   main.replaceChildren(make("p.about", api.info.description));
-  const rooms = new Map();
+  const sectionsByTag = new Map();
   for (const [path, methods] of Object.entries(api.paths)) {
-    for (const [method, about] of Object.entries(methods)) {
-      const room = about.tags[0];
-      if (!rooms.has(room)) rooms.set(room, make("section", "", make("h2", room)));
-      rooms.get(room).append(operation(path, method, about));
+    for (const [method, operation] of Object.entries(methods)) {
+      const tag = operation.tags[0];
+      if (!sectionsByTag.has(tag)) sectionsByTag.set(tag, make("section", "", make("h2", tag)));
+      sectionsByTag.get(tag).append(operationEntry(path, method, operation));
     }
   }
-  main.append(...rooms.values());
-  const shapes = make("section", "", make("h2", "Shapes"));
-  for (const [name, schema] of Object.entries(api.components.schemas)) {
-    const whole = make(
-      "details",
-      "",
-      make("summary", "", make("code", name)),
-      make("div", "", make("p.about", schema.description || ""), fields(schema)),
-    );
-    whole.id = name;
-    whole.dataset.words = name.toLowerCase();
-    shapes.append(whole);
-  }
-  main.append(shapes);
-  document.getElementById("filter").addEventListener("input", (event) => {
-    const wanted = event.target.value.trim().toLowerCase();
-    for (const one of main.querySelectorAll("details")) one.hidden = !one.dataset.words.includes(wanted);
-    for (const room of main.querySelectorAll("section")) room.hidden = !room.querySelector("details:not([hidden])");
-  });
+  main.append(...sectionsByTag.values());
+  main.append(make("section", "", make("h2", "Shapes"), ...Object.entries(api.components.schemas).map(schemaEntry)));
+  document.getElementById("filter").addEventListener("input", (event) => applyFilter(main, event.target.value));
 };
 
 fetch("openapi.json")
-  .then((answer) => answer.json())
-  .then(show, (trouble) => {
-    document.getElementById("main").replaceChildren(make("p", `The description cannot be read: ${trouble}`));
+  .then((response) => response.json())
+  .then(show, (error) => {
+    document.getElementById("main").replaceChildren(make("p", `The description cannot be read: ${error}`));
   });
