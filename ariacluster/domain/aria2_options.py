@@ -15,20 +15,23 @@ from ariacluster.messages import message
 MAX_NUMBER = 2**63 - 1
 
 LAST_ERROR_CODE = 32
-"""aria2 manual, "EXIT STATUS". Higher codes are those of the node."""
+"""The highest error code of aria2 (aria2 manual, "EXIT STATUS"). Higher codes are those of the node."""
 
 _UNITS = {"": 1, "K": 1024, "M": 1024**2}
 
 
 class OptionValue(NamedTuple):
-    """Checks the value of an option. `normalize` returns it as aria2 shows it and raises `ValueError` if aria2 refuses it.
-    `expected` is a message that completes the sentence "Must be …"."""
+    """The rule for the valid values of an aria2 option."""
 
     expected: str
+    """A message that completes the sentence "Must be …"."""
     normalize: Callable[[str], str]
+    """Returns a value as aria2 shows it. Raises `ValueError` if aria2 would refuse the value."""
 
 
 def number(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
+    """Return the rule for a whole number in this range."""
+
     def normalize(text: str) -> str:
         if not re.fullmatch(r"[0-9]{1,19}", text) or not minimum <= int(text) <= maximum:
             raise ValueError
@@ -43,6 +46,8 @@ def number(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
 
 
 def size(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
+    """Return the rule for a number of bytes in this range, which may end in `K` or `M`. `1K` is normalized to `1024`."""
+
     def normalize(text: str) -> str:
         found = re.fullmatch(r"([0-9]{1,19})([KM]?)", text.upper())
         count = int(found[1]) * _UNITS[found[2]] if found else -1
@@ -54,11 +59,14 @@ def size(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
 
 
 def choice(*choices: str) -> OptionValue:
+    """Return the rule for a value that must be one of these words."""
     expected = message("expected.choice", others=", ".join(choices[:-1]), last=choices[-1])
     return OptionValue(expected, lambda text: choices[choices.index(text)])  # `index` raises `ValueError`
 
 
 def pattern(expression: str, expected: str) -> OptionValue:
+    """Return the rule for a value that must match a regular expression. `expected` describes it in an error."""
+
     def normalize(text: str) -> str:
         if not re.fullmatch(expression, text, re.DOTALL):
             raise ValueError
@@ -95,25 +103,32 @@ def is_proxy(text: str) -> bool:
 
 
 class Handling(Enum):
-    """An option that changes what is fetched, by which route, or where it ends up must not be `IGNORED`."""
+    """How the cluster treats an aria2 option.
+
+    An option that changes what is fetched, by which route, or where it ends up must not be `IGNORED`.
+    """
 
     ARIA2 = auto()
-    """Honored: aria2c gets it."""
+    """The option is passed on to aria2c."""
     NODE = auto()
-    """Honored by the node; aria2c doesn't get it."""
+    """The node implements the option itself, and aria2c doesn't get it."""
     IGNORED = auto()
+    """The option has no effect."""
     REFUSED = auto()
+    """A download that sets the option is refused."""
 
 
 class OptionScope(Enum):
+    """The downloads to which an aria2 option can apply."""
+
     DOWNLOAD = auto()
-    """A download, or all that are added afterwards."""
+    """The option can be set for one download, or as the default for all that are added afterwards."""
     SINGLE = auto()
-    """Only one download."""
+    """The option can be set only for one download, like `out`."""
     GLOBAL = auto()
-    """All downloads together."""
+    """The option applies to all downloads together, like `max-overall-download-limit`."""
     PROCESS = auto()
-    """aria2c itself."""
+    """The option configures the aria2c process itself."""
 
 
 ARIA2, NODE, IGNORED, REFUSED = Handling
@@ -121,23 +136,26 @@ DOWNLOAD, SINGLE, GLOBAL, PROCESS = OptionScope
 
 
 class Option(NamedTuple):
-    """`default`: the value in effect unless it is set; empty if there is none. `reason`: a message that says why the `options`
-    of a task can't have it; empty if they can."""
+    """One option of aria2: its valid values, and how the cluster treats it."""
 
     handling: Handling
     value: OptionValue
     default: str = ""
+    """The value in effect unless the option is set; empty if there is none."""
     scope: OptionScope = DOWNLOAD
     reason: str = ""
+    """A message that says why the `options` of a task can't have this option; empty if they can."""
 
     def refuses(self, value: str) -> bool:
         """Return whether a download with this value must fail instead of running without it."""
         return self.handling is REFUSED and value not in ("", self.default)
 
 
-KEEP_PAGE, TRUSTED_HOSTS = "keep-page", "trusted-hosts"
-"""Options of the node that aria2 doesn't have: keep a file that looks like an error page, and further hosts that get the
-task's login."""
+KEEP_PAGE = "keep-page"
+"""The option to keep a file that looks like an error page. The node adds it to those of aria2."""
+
+TRUSTED_HOSTS = "trusted-hosts"
+"""The option that lists further hosts that get the task's login. The node adds it to those of aria2."""
 
 _NODE_WIDE = "option_refused.node_wide"
 _LOCAL_FILE = "option_refused.local_file"
@@ -279,7 +297,7 @@ OPTIONS: dict[str, Option] = {
     "remove-control-file": Option(IGNORED, FLAG, "false", reason=_MANAGED),
     "rpc-save-upload-metadata": Option(IGNORED, FLAG, "false", reason=_MANAGED),
     "save-not-found": Option(IGNORED, FLAG, "true", reason=_MANAGED),
-    # aria2c as a whole. Its own RPC ignores most of these, too, so clients send them without noticing.
+    # Options of the aria2c process. Its own RPC ignores most of these, too, so clients send them without noticing.
     "async-dns": Option(IGNORED, FLAG, "true", reason=_NODE_WIDE),
     "no-netrc": Option(IGNORED, FLAG, "true", reason=_LOCAL_FILE),
     "bt-enable-hook-after-hash-check": Option(IGNORED, FLAG, "true", reason=_PROGRAM),
@@ -366,7 +384,7 @@ def keeping_page(options: Mapping[str, str]) -> dict[str, str]:
 
 
 _LIVE = ("bt-max-peers", "bt-request-peer-speed-limit", "max-download-limit", "max-upload-limit")
-"""aria2 applies these to a running download (aria2 manual, "aria2.changeOption")."""
+"""The options that aria2 can change in a running download (aria2 manual, "aria2.changeOption")."""
 
 _NO_RESTART = frozenset(
     {
@@ -374,16 +392,18 @@ _NO_RESTART = frozenset(
         # These matter when the download has ended or failed, and the node reads them from the task then.
         "allow-overwrite", "auto-file-renaming", "max-file-not-found", "max-tries", "pause-metadata", "retry-wait",
         "seed-ratio", "seed-time",
-        "bt-remove-unselected-file",  # such files are never published
+        "bt-remove-unselected-file",  # Unselected files are never published anyway.
         *(name for name, option in OPTIONS.items() if option.handling is IGNORED),
     }
 )  # fmt: skip
+"""The options that can change without a restart of the download."""
 
 _DEFAULTS = {name: option.default for name, option in OPTIONS.items() if option.default}
 
 _FILES = (
     "bt-metadata-only", "bt-save-metadata", "dry-run", "follow-metalink", "follow-torrent", "index-out", "select-file",
 )  # fmt: skip
+"""The options that decide which files a torrent produces, and under which names."""
 
 
 def live_options(options: Mapping[str, str]) -> dict[str, str]:
@@ -397,13 +417,14 @@ def start_options(options: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in values.items() if value != _DEFAULTS.get(name)}
 
 
-def have_same_files(one: Mapping[str, str], other: Mapping[str, str]) -> bool:
-    """Return whether a torrent produces the same files with both."""
-    one, other = start_options(one), start_options(other)
-    return all(one.get(name, "") == other.get(name, "") for name in _FILES)
+def have_same_files(first: Mapping[str, str], second: Mapping[str, str]) -> bool:
+    """Return whether a torrent produces the same files with both sets of options."""
+    first, second = start_options(first), start_options(second)
+    return all(first.get(name, "") == second.get(name, "") for name in _FILES)
 
 
 def _normalized(name: str, value: str) -> str:
+    """Return an option's value as aria2 shows it. An unknown option or invalid value stays as it is."""
     with suppress(KeyError, ValueError):
         return OPTIONS[name].value.normalize(value)
     return value

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Kind(StrEnum):
-    """Event type; stable, for programs."""
+    """The type of an event in the cluster's history. The values are stable, because programs read them."""
 
     TASK_SUBMITTED = "task_submitted"
     TASK_ASSIGNED = "task_assigned"
@@ -62,5 +62,5 @@ def shown_kind(kind: str) -> str:
 
 
 def api_kind(typed: str) -> str:
-    """Reverse `shown_kind`. A kind in the API's spelling stays as it is."""
+    """Return a kind as the API spells it: `task_failed` for `download_failed`. Any other kind stays as it is."""
     return f"task_{typed.removeprefix('download_')}" if typed.startswith("download_") else typed

@@ -1,5 +1,8 @@
-"""Name downloaded files as browsers do: by Content-Disposition (RFC 6266) as servers really send it, and no longer than file
-systems allow."""
+"""Choose safe names and paths for downloaded files.
+
+As in browsers, a name comes from Content-Disposition (RFC 6266) as servers really send it, or from the link. Names are made
+short enough for every file system, and get a number if they are taken.
+"""
 
 import posixpath
 import re
@@ -16,41 +19,52 @@ from ariacluster.domain.file_types import SCRIPTS, is_binary
 from ariacluster.domain.url_parser import decoded, has_token, lower, split
 
 MAX_NAME_BYTES = 255
-"""NAME_MAX of every common file system."""
+"""The longest file name on every common file system (NAME_MAX)."""
 
 MAX_PARTIAL_NAME_BYTES = MAX_NAME_BYTES - len(".999999.aria2__temp")
-"""Limit while a download runs: the name may get a number, and aria2 adds a suffix for its control file."""
+"""The longest file name while a download runs: it may get a number, and aria2 adds a suffix for its control file."""
 
 MAX_PATH_BYTES = 3_072
 """Limit for a path below the download folder. It leaves 1,024 bytes of PATH_MAX for that folder, on any node."""
 
 MAX_PATH_DEPTH = 100
-"""Limit for the parts of a path. Many programs, and some functions of Python, recurse for each."""
+"""The most parts of a path. Many programs, and some functions of Python, recurse for each part."""
 
 STAGING = ".ariacluster"
-"""The folder below the download folder that belongs to the cluster; on the same disk, so that publishing is a rename."""
+"""The cluster's own folder in a download folder. Partial downloads lie there, so that publishing is only a rename."""
 
 FOLDER_MARKER = f"{STAGING}/folder"
-"""Marks a download folder, and each further disk below it."""
+"""The path of the marker file that identifies a download folder, and each further disk below it."""
 
 DEFAULT_NAME = "index.html"
 """aria2's name for the file of a link without one."""
 
 MAX_HEADER_BYTES = 8_192
-"""The part of a header that is read. Python takes quadratic time for encoded words and for some character sets."""
+"""The bytes of a Content-Disposition header that are read.
+
+Python takes quadratic time for encoded words and for some character sets.
+"""
 
 
 _PARAMETER = re.compile(
     r"""\s*([^\s=;"]+)\s*=\s*(?:"((?:\\.|[^"\\]|"(?=[^;="]*"))*)(?:"|$)[^;]*|([^;]*))(?:;|$)""", re.DOTALL
 )
+"""Matches `name=value` or `name="value"` in a Content-Disposition header, even with missing or unescaped quotes."""
+
 _DISPOSITION_TYPE = re.compile(r"^(?:attachment|inline)[\s,:]+|, ?(?:attachment|inline)(?=;)", re.IGNORECASE)
-"""The type without its semicolon, or at the start of a second header that a proxy has joined to the first."""
+"""Matches `attachment` or `inline` where it would confuse the parser.
+
+That is without its semicolon, or at the start of a second header that a proxy has joined to the first.
+"""
 
 _CHINESE = re.compile(rb"[\x80-\xff]{4}|(?<![A-Za-z\x80-\xff])[\x80-\xff]{2}")
-"""Two accented letters inside a word, as in "Größe", would be valid GB 2312, too."""
+"""Matches bytes that are likely Chinese text in GB 2312.
+
+Two accented letters inside a word, as in "Größe", would be valid GB 2312, too, so they don't match.
+"""
 
 _WINDOWS_PATH = re.compile(r"(?:[A-Za-z]:|\.\.?|\\)\\")
-"""The start of a path with a drive, dots or a server. Its sender has not meant the backslashes as escapes."""
+"""Matches the start of a Windows path with a drive, dots or a server. Its backslashes are not meant as escapes."""
 
 _EXTENSION = re.compile(
     r"""(?<=[^.])(?:
@@ -67,7 +81,7 @@ _EXTENSION = re.compile(
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
-"""Windows opens a device for these names, whatever their extension."""
+"""Matches the names for which Windows opens a device instead of a file, such as `nul.txt`."""
 
 _RESERVED = re.compile(rf"^\[METADATA]|\.aria2(?:__temp)?$|^{re.escape(STAGING)}$", re.IGNORECASE)
 """The names of aria2's own files, and of the cluster's folder."""
@@ -96,16 +110,22 @@ def is_absolute(path: str) -> bool:
 
 
 def is_printable(text: str) -> bool:
-    """Like `str.isprintable`, but accept all spaces, the joiners in words and emoji, and unassigned characters: a newer
-    Python on another node may know them."""
+    """Return whether the text has only printable characters, by a rule that is the same on all nodes.
+
+    Unlike `str.isprintable`, this accepts all spaces, the joiners in words and emoji, and unassigned characters, which a newer
+    Python on another node may know.
+    """
     return text.isprintable() or all(
         sign.isprintable() or sign in "\u200c\u200d" or unicodedata.category(sign) in ("Cn", "Zs") for sign in text
     )
 
 
 def output_path(text: str, field: str) -> str:
-    """Clean up a path in aria2's `out` or `index-out`; empty if nothing remains. As in aria2, it is relative to the task's
-    folder even if it starts with a slash. Raises `InvalidInput` if it leads out of that folder."""
+    """Clean up a path in aria2's `out` or `index-out`; empty if nothing remains.
+
+    As in aria2, the path is relative to the task's folder even if it starts with a slash. Raises `InvalidInput` if it leads out
+    of that folder.
+    """
     path = "".join(sign if is_printable(sign) else "_" for sign in text).replace("\\", "/")
     if (path := posixpath.normpath(path.lstrip("/"))) == ".":
         return ""
@@ -146,8 +166,9 @@ def name_after_redirect(link: str, target: str) -> str:
         return name
     other = _name_in(target)
     if is_binary(other) and not is_binary(name) and not has_token(other):
-        return other  # the link ends in a version number or the name of a page
-    return other if not name or (_has_type(other) and not _has_type(name)) else name
+        return other  # The link ends in a version number or the name of a page.
+    only_target_has_type = _has_type(other) and not _has_type(name)
+    return other if not name or only_target_has_type else name
 
 
 def _name_in(url: str) -> str:
@@ -155,13 +176,17 @@ def _name_in(url: str) -> str:
 
 
 def _has_type(name: str) -> bool:
+    """Return whether a name has an extension that tells the file's type, unlike that of a script such as `.php`."""
     found = re.search(r".\.([^\W_]{1,16})$", name)
     return found is not None and lower(found[1]) not in SCRIPTS
 
 
 def staging_name(name: str) -> str:
-    """Return the name of a file while it is downloaded. Every disk accepts it and its control file's, and it can't be taken for
-    one of aria2's own files. The result, and an empty name, stay as they are."""
+    """Return the name of a file while it is downloaded.
+
+    Every disk accepts that name and the one of its control file, and it can't be taken for one of aria2's own files. An empty
+    name, and a name that this function has returned, stay as they are.
+    """
     staged = name and portable_name(fit(name, MAX_PARTIAL_NAME_BYTES))
     staged = f"_{staged}_" if _RESERVED.search(staged) else staged
     return staged if staged == name else staging_name(staged)
@@ -183,13 +208,15 @@ def portable_name(name: str) -> str:
     name = fit(re.sub(r"[/\\]", "_", _UNPRINTABLE.sub("_", portable(name))))
     if _DEVICE.match(name):
         name = fit(f"_{name}")
-    kept = name.rstrip(". ")  # Windows drops these, so that `.. ` is the parent folder
+    kept = name.rstrip(". ")  # Windows drops trailing dots and spaces, so `.. ` would be the parent folder.
     return kept.ljust(max(1, len(name)), "_")
 
 
 def portable_paths(paths: Iterable[str], rename: Callable[[str], str] = portable_name) -> list[str]:
-    """Return relative paths of files that stay in their folder on every system. Names that would be the same there, where case
-    and Unicode normalization don't count, get a number."""
+    """Return relative paths for these files that are valid, distinct and inside their folder on every system.
+
+    Names that differ only in case or Unicode normalization get a number, because some file systems take them for the same.
+    """
     taken: set[str] = set()
 
     def claim(path: str, _is_folder: bool) -> bool:
@@ -201,8 +228,10 @@ def portable_paths(paths: Iterable[str], rename: Callable[[str], str] = portable
 
 
 def logical_paths(paths: Iterable[str]) -> list[str]:
-    """Return the paths by which the files of a download are known, whatever their disk. Only names that are too long, taken or
-    the cluster's own are changed."""
+    """Return the paths by which the files of a download are known, whatever disk they are on.
+
+    Only names that are too long, taken, or reserved for the cluster's own folder are changed.
+    """
     taken = {STAGING}
 
     def claim(path: str, _is_folder: bool) -> bool:
@@ -214,10 +243,13 @@ def logical_paths(paths: Iterable[str]) -> list[str]:
 
 
 def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Callable[[str, bool], bool]) -> list[str]:
-    """Return a path of its own for each file. `rename` makes one name acceptable. `claim` gets each new path and whether it is
-    a folder, and returns False if it is taken; that name gets a number."""
+    """Return a different path for each file, and number the names that collide.
+
+    `rename` makes one name acceptable. `claim` gets each new path and whether it is a folder, and returns False if the path is
+    taken; that name then gets a number.
+    """
     folders: dict[tuple[str, str], str] = {}
-    numbers = count(1)  # one series for all names, so that no number is tried twice
+    numbers = count(1)  # All names share one series, so that no number is tried twice.
 
     def free(folder: str, name: str, is_folder: bool) -> str:
         name = wanted = rename(name)
@@ -225,7 +257,7 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
             name = numbered(wanted, next(numbers))
         return folder + name
 
-    @cache  # thousands of files may share a folder that is thousands of levels deep
+    @cache  # Thousands of files may share a folder that is thousands of levels deep.
     def folder_for(prefix: str) -> str:
         folder = ""
         for parent in prefix.split("/")[:-1]:
@@ -270,7 +302,10 @@ def numbered(name: str, number: int) -> str:
 
 def _decode(header: bytes) -> str:
     """Decode as UTF-8, which most servers send, or as the old character sets of China and Western Europe."""
-    for charset in ("utf-8", "gb2312") if _CHINESE.search(header) else ("utf-8",):
+    charsets = ["utf-8"]
+    if _CHINESE.search(header):
+        charsets.append("gb2312")
+    for charset in charsets:
         try:
             return header.decode(charset)
         except UnicodeDecodeError:
@@ -279,7 +314,7 @@ def _decode(header: bytes) -> str:
 
 
 def _fields(header: str) -> dict[str, str]:
-    """Return the parameters by name in lower case; of several with one name, the first."""
+    """Return the parameters of a Content-Disposition header by name in lower case. Of repeated ones, the first counts."""
     fields: dict[str, str] = {}
     at = 0
     while at < len(header):
@@ -287,7 +322,7 @@ def _fields(header: str) -> dict[str, str]:
             value = _unescape(found[2]) if found[2] is not None else found[3].strip()
             fields.setdefault(lower(found[1]), value)
             at = found.end()
-        else:  # `attachment`, or nothing between two semicolons
+        else:  # Skip a part that is no parameter: `attachment`, or nothing between two semicolons.
             at = header.find(";", at) + 1 or len(header)
     return fields
 
@@ -317,7 +352,7 @@ def _continuation(fields: dict[str, str], number: int) -> str | None:
 
 
 def _plain(value: str) -> str:
-    """Decode what browsers accept besides the standard: encoded words (RFC 2047) and percent escapes."""
+    """Decode a plain `filename` as browsers do: it may have quotes, encoded words (RFC 2047) or percent escapes."""
     if len(value) > 2 and value[0] == value[-1] and value[0] in "'\"":
         value = value[1:-1]
     if _ENCODED_WORD.search(value):

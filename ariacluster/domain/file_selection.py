@@ -13,10 +13,10 @@ from ariacluster.domain.url_parser import fields, split
 SELECT_FILE = "select-file"
 
 PAUSE_METADATA = "pause-metadata"
-"""Pauses a task as soon as the files of the torrent behind its link are known."""
+"""The option that pauses a task as soon as the files of the torrent behind its link are known."""
 
 METALINK_FILTERS = ("metalink-language", "metalink-os", "metalink-version")
-"""With any of these options aria2 numbers only the matching files of a Metalink."""
+"""The options that filter the files of a Metalink. With any of them, aria2 numbers only the matching files."""
 
 MAX_FILE_NUMBER = 1_048_576
 """Highest file number that aria2 accepts."""
@@ -44,9 +44,11 @@ def parse_ranges(text: str) -> list[range]:
 
 
 def format_ranges(numbers: Iterable[int], offered: Iterable[int]) -> str:
-    """Return the `numbers` that were chosen among those `offered` as `select-file` takes them, such as `1,3-5`.
+    """Return the chosen file `numbers` as `select-file` takes them, such as `1,3-5`.
 
-    A range spans the numbers that were not offered. They are padding files, and may be every second file."""
+    `offered` are the numbers that the user could choose from. A range spans those that were not offered: they are padding
+    files, and may be every second file.
+    """
     chosen = set(numbers)
     runs = (list(run) for is_chosen, run in groupby(offered, chosen.__contains__) if is_chosen)
     return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
@@ -60,8 +62,10 @@ def selection_of(urls: Sequence[str]) -> str:
 
 
 def exclude_padding(text: str | None, padding: Collection[int]) -> str:
-    """Return the selection `text` (None: all files) without the files in `padding`, which are counted from 1. Return
-    `text` unchanged if nothing would remain."""
+    """Return the `select-file` value `text` (None for all files) without a torrent's padding files.
+
+    `padding` has their numbers, counted from 1. If no file would remain, the selection stays as it is.
+    """
     kept = []
     skipped = sorted(padding)
     for files in parse_ranges(text or f"1-{MAX_FILE_NUMBER}"):
@@ -85,13 +89,16 @@ def selected_numbers(options: Mapping[str, str], count: int) -> Collection[int]:
 
 
 def selected_size(lengths: Sequence[int], options: Mapping[str, str], *, is_strict: bool = True) -> int:
-    """Return the bytes of the selected files, given the lengths of all files of a document. Return the bytes of all
-    files if only aria2 can tell which ones match. Raise `InvalidInput` if a selected file does not exist; unless `is_strict`,
-    only if none exists."""
+    """Return the bytes of the selected files, given the lengths of all files of a document.
+
+    If only aria2 can tell which files match, all of them count. Raises `InvalidInput` if a selected file does not exist;
+    without `is_strict`, only if none of them exists.
+    """
     if SELECT_FILE not in options:
         return sum(lengths)
     wanted = parse_ranges(options[SELECT_FILE])
-    if (wanted[-1][-1] if is_strict else wanted[0][0]) >= len(lengths):
+    must_exist = wanted[-1][-1] if is_strict else wanted[0][0]
+    if must_exist >= len(lengths):
         raise InvalidInput("input.file_count", n=len(lengths), field=f"options.{SELECT_FILE}")
     if any(name in options for name in METALINK_FILTERS):
         return sum(lengths)
@@ -117,7 +124,8 @@ def file_choice(task: Task) -> str | None:
     if task.torrent:
         has_started = task.checkpoint is not None and task.checkpoint.completed > 0
         return "ready" if task.state is TaskState.PAUSED and not has_started else None
-    # Any link may have the option, and most others lead to a plain file.
+    # Any link may have the option, but one that doesn't look like a torrent mostly leads to a plain file.
     is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
     is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
-    return "fetching" if is_torrent and is_active and not task.metadata else None  # only the first torrent pauses it
+    # Only the first torrent that the link leads to pauses the task, and `metadata` records that one.
+    return "fetching" if is_torrent and is_active and not task.metadata else None

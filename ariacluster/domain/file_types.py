@@ -49,6 +49,7 @@ def is_compressed(name: str) -> bool:
 
 
 def is_binary(name: str) -> bool:
+    """Return whether the name's extension is that of a binary format, whose content never starts like a web page."""
     return name.rpartition(".")[2].lower() in BINARY
 
 
@@ -63,5 +64,5 @@ def file_type(task: Task) -> str | None:
 
 
 def type_of(path: str) -> str:
-    """Return one of `FILE_TYPES`."""
+    """Return the type of a file by its extension: one of `FILE_TYPES`, such as `video`."""
     return _TYPE_BY_EXTENSION.get(path.rpartition(".")[2].lower(), "other")

@@ -1,4 +1,4 @@
-"""Links that lead to a folder or a model."""
+"""Recognize links that lead to a folder or a model, and turn `s3://` and `hf://` links into web addresses."""
 
 import re
 from urllib.parse import quote
@@ -11,15 +11,17 @@ from ariacluster.domain.url_parser import has_token, split
 _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | re.DOTALL)
 
 _SORTING = re.compile(r"(?:(?:C|O|sort|order|layout)=\w++[;&]?)*+")
-"""The query of an index page of Apache or Caddy, as it is copied from a browser."""
+"""Matches a query that only sorts an index page of Apache or Caddy, as in a link that is copied from a browser."""
 
 SHARE = re.compile(r"\A(.{0,500}?)(?:/index\.php)?/s/([\w-]+)/?")
-"""The path of a Nextcloud share: that of the installation, and a token."""
+"""Matches the path of a Nextcloud share. Its groups are the path of the installation and the share's token."""
 
 
 def resolve(link: str, hub: str) -> tuple[str, str]:
-    """Return the link as an address on its server, and the kind of source if its form tells that. `hub`: the address of
-    Hugging Face or a mirror. Raises `InvalidInput`."""
+    """Return a folder's link as an address on its server, and the kind of source; the kind is empty if the link hides it.
+
+    `hub` is the address of Hugging Face or a mirror. Raises `InvalidInput`.
+    """
     if split(link).scheme == "s3":
         return _s3_address(link), "s3"
     if is_hub_link(link, hub):
@@ -28,7 +30,7 @@ def resolve(link: str, hub: str) -> tuple[str, str]:
 
 
 def _s3_address(link: str) -> str:
-    """As in Amazon's tools, the prefix is not percent-encoded."""
+    """Return the HTTPS address for `s3://BUCKET/PREFIX`. As in Amazon's tools, the given prefix is not percent-encoded."""
     if not (found := _S3.fullmatch(link)):
         raise InvalidInput("input.expected", expected="s3://BUCKET/PREFIX", field="url")
     bucket, prefix = found.groups("")

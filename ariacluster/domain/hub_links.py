@@ -14,57 +14,78 @@ DEFAULT_HUB = "https://huggingface.co"
 _NAME = r"\w[\w.-]{0,95}+"
 _KIND = r"(?:(?P<kind>models|datasets|spaces)/)?+"
 _ID = rf"{_KIND}(?P<id>{_NAME}(?:/{_NAME})?)"
-"""An old name such as `gpt2` has no organization."""
+"""The pattern for a repository: `[KIND/]ORG/NAME`. An old name such as `gpt2` has no organization."""
+
 _REVISION = r"(?P<revision>refs/(?:pr|convert)/[^/:]++|[^/:]++)"
-"""As in `huggingface_hub`, the slashes of all other revisions must be encoded."""
+"""The pattern for a branch, tag or commit.
+
+As in `huggingface_hub`, only `refs/pr/…` and `refs/convert/…` may have slashes that are not percent-encoded.
+"""
+
 _PATH = r"(?:/(?P<path>(?s:.*)))?"
 _TAG = r":(?P<tag>\w[\w.-]{0,254}+)/?"
-"""A quantization, as llama.cpp and Ollama write it."""
+"""The pattern for a quantization such as `:Q4_K_M`, as llama.cpp and Ollama write it."""
 
 _SHORT = re.compile(
     rf"(?i:(?:hf|huggingface)://(?:(?:hf|huggingface)\.co/)?+){_KIND}(?P<id>{_NAME}(?:/{_NAME}|(?!/.)))"
     rf"(?:@{_REVISION})?(?:{_TAG}|{_PATH})",
     re.ASCII,
 )
+"""Matches `hf://[datasets/]ORG/NAME[@REVISION][/PATH | :QUANTIZATION]`."""
+
 _PAGE = re.compile(
     rf"/{_ID}(?:/(?P<view>tree|commits?|blob|blame|raw|resolve)/{_REVISION}{_PATH}|{_TAG}|/viewer(?:/.*)?|/)?", re.ASCII
 )
+"""Matches the path of a repository's page on the hub's website, or of a folder or file in it."""
+
 _IN_HUB = re.compile(rf"/{_ID}/(?:tree|resolve)/{_REVISION}{_PATH}", re.ASCII)
 _ADDRESS = re.compile(rf"(?P<hub>https?://[^/]++.*?){_IN_HUB.pattern}", re.ASCII)
 _FILE_VIEWS = ("blob", "blame", "raw", "resolve")
 
 _SITE = re.compile(r"(?:https?://|(?:ssh://)?git@)?(?:www\.)?(?:huggingface|hf)\.co(?:/|:(?!\d+/))", re.IGNORECASE)
-"""The scheme may be missing, and Git writes `git@hf.co:ORG/NAME`."""
+"""Matches the start of a link to Hugging Face itself. The scheme may be missing, and Git writes `git@hf.co:ORG/NAME`."""
+
 _OTHER_PAGES = re.compile(
     r"/(?:api|avatars|blog|collections|docs|learn|organizations|papers|posts|settings|tasks)(?:/|\Z)"
     r"|/(?:models|datasets|spaces)/?\Z"
 )
+"""Matches the paths on the hub's website that look like a repository, but are none."""
 
 _PART = re.compile(
     r"(?<=-)\d{5}(?=-of-\d{5,6}\.(?:gguf|safetensors|bin)\Z)|(?<=\.gguf\.part)\d{1,5}(?=of\d+\Z)", re.IGNORECASE
 )
-"""The number in `m-00002-of-00003.gguf`, in such a shard of other weights, or in `m.gguf.part2of3`."""
+"""Matches the part's number in the name of a split model file: `m-00002-of-00003.gguf` or `m.gguf.part2of3`."""
 
 
 class HubFolder(NamedTuple):
-    """A folder or file in a repository. `kind`: `models`, `datasets` or `spaces`. `revision` and `path` are not encoded."""
+    """A folder or file in a repository on Hugging Face or a mirror."""
 
     hub: str
+    """The address of the server, such as `https://huggingface.co`."""
     kind: str
+    """`models`, `datasets` or `spaces`."""
     id: str
+    """The repository's name, usually `ORG/NAME`."""
     revision: str
+    """A branch, tag or commit, not percent-encoded."""
     path: str
+    """The path in the repository, not percent-encoded; empty for the whole repository."""
 
     def link(self, view: str) -> str:
-        """Return the address of its page (`tree`) or content (`resolve`)."""
+        """Return the address of the web page (`view` is `tree`) or of the content (`view` is `resolve`)."""
         needs_kind = self.kind != "models" or (view == "tree" and "/" not in self.id)
         return self._address(f"/{self.kind}" if needs_kind else "", view)
 
     def api_link(self, view: str) -> str:
+        """Return the address in the hub's API, such as `HUB/api/models/ORG/NAME/tree/main` for the view `tree`."""
         return self._address(f"/api/{self.kind}", view)
 
     def distinct_name(self, name: str, other: "HubFolder | None") -> str:
-        """Return a longer name for its folder, because another download has `name`. `other`: its source, if it is a hub."""
+        """Return a longer name for the local folder, because another download already has `name`.
+
+        `other` is the source of that download, if it is on a hub. The name gets the kind, revision or organization, whichever
+        tells the two apart.
+        """
         if other and other.id == self.id and other.kind != self.kind:
             return f"{self.kind}-{name}"
         if other and other.id == self.id and other.revision != self.revision:
@@ -98,7 +119,7 @@ def is_hub_link(link: str, hub: str = "") -> bool:
 
 
 def is_hub_folder(link: str, hub: str = "") -> bool:
-    """Return whether it is such a link, and can't be meant as a single file or page."""
+    """Return whether a link leads to a repository or folder on a hub, and can't be meant as a single file or page."""
     if not (page := _match_page(link, hub)):
         return is_hub_link(link)
     may_be_organization = "/" not in page["id"] and not page["view"]
@@ -118,8 +139,10 @@ def is_bare_name(text: str) -> bool:
 
 
 def to_address(link: str, hub: str) -> str:
-    """Return the address of such a link on `hub`, by default on Hugging Face itself. All parts of a split file have the
-    address of the first. Raises `InvalidInput`."""
+    """Return the `tree` address on `hub` for any form of hub link; with an empty `hub`, on Hugging Face itself.
+
+    All parts of a split file get the address of the first part. Raises `InvalidInput`.
+    """
     folder = parse_link(link, hub)
     first_part = _PART.sub(lambda number: "1".zfill(len(number[0])), folder.path)
     return folder._replace(path=first_part).link("tree")
@@ -145,7 +168,7 @@ def with_part(path: str, number: str) -> str:
 
 
 def parse_link(link: str, hub: str) -> HubFolder:
-    """Read any link for which `is_hub_link` is true, as one on `hub`. Raises `InvalidInput`."""
+    """Parse any link for which `is_hub_link` is true, and place the result on `hub`. Raises `InvalidInput`."""
     hub = validate_hub(hub, "hub") or DEFAULT_HUB
     return _folder(_SHORT.fullmatch(link) or _match_page(link, hub), hub)
 
@@ -162,6 +185,7 @@ def parse_address(address: str, hub: str = "") -> HubFolder:
 
 
 def _match_page(link: str, hub: str) -> re.Match[str] | None:
+    """Match the path of a link to a repository's page on Hugging Face or on `hub`. Return None for any other link."""
     if site := _SITE.match(link):
         root = site[0]
     elif hub:
@@ -181,6 +205,7 @@ def _match_page(link: str, hub: str) -> re.Match[str] | None:
 
 
 def _folder(found: re.Match[str] | None, hub: str) -> HubFolder:
+    """Return the folder that a matched link names. Raises `InvalidInput` without a match, or for `.` or `..` in it."""
     if found:
         revision, path = unquote(found["revision"] or "main"), unquote(found["path"] or "").strip("/")
         if {".", ".."}.isdisjoint([revision, *path.split("/")]):

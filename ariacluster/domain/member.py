@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 
 UNKNOWN_FREE = 2**52
-"""The free bytes of a disk that doesn't tell them. Every download fits, and only a failed write shows that it is full."""
+"""The free bytes assumed for a disk that reports none. Every download fits, and only a failed write shows that it is full."""
 
 _ADDRESS = re.compile(r"(?:([0-9.]{7,15})|\[([0-9A-Fa-f:.]{2,45}(?:%[A-Za-z0-9_.-]{1,15})?)\]):([0-9]{1,5})")
 
@@ -19,7 +19,7 @@ def host_port(address: str, port: int) -> str:
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Reverse `host_port`. Raise `ValueError` unless the text is the IP address of one machine and a port."""
+    """Split `host:port` into IP address and port. Raises `ValueError` unless the host is the IP address of one machine."""
     if found := _ADDRESS.fullmatch(text):
         ip, port = ipaddress.ip_address(found[1] or found[2]), int(found[3])
         ip = getattr(ip, "ipv4_mapped", None) or ip
@@ -38,138 +38,147 @@ def is_address(text: str) -> bool:
 
 
 MAX_ALIASES = 16
-"""A container may get a new host name with every start."""
+"""The most former names and ids that a member keeps. A container may get a new host name with every start."""
 
 DEFAULT_SLOTS = 5
-"""Simultaneous downloads of a node, as in aria2."""
+"""The default number of simultaneous downloads of a node, as in aria2."""
 
 DEFAULT_NODE_TIMEOUT_S = 20.0
 DEFAULT_FORGET_AFTER_S = 604_800.0
 
 DRAINED_AT_START = 0
-"""The `drain_until` of a node that its own setting `drained` has drained."""
+"""The value of `Member.drain_until` for a node that was started with the setting `drained`."""
 
 
 MachineKind = Literal["server", "desktop", "laptop"]
-"""A server is always on. A desktop sleeps. A laptop sleeps and visits other networks."""
+"""The kind of a node's machine: a server is always on, a desktop sleeps, and a laptop also visits other networks."""
 
 
 class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """Limits that users set on a running node. `slots` None: use the node's own configuration. Speed limits in bytes
-    per second for all its downloads together, 0 for no limit."""
+    """The limits that users have set on a running node."""
 
     slots: int | None = None
+    """The number of simultaneous downloads; None to use the node's own configuration."""
     download_limit: int = 0
+    """The download speed of all the node's downloads together, in bytes per second; 0 for no limit."""
     upload_limit: int = 0
+    """The upload speed of all the node's downloads together, in bytes per second; 0 for no limit."""
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A node as recorded in the cluster. The id never changes; name, addresses and the rest may.
-
-    `address:port` is its API, `raft_address` (`host:port`) its Raft port. `slots`: from its own configuration;
-    `ClusterSettings.slots_of` returns the effective number.
-    `command_version`: newest command version that it understands (`COMMAND_VERSION`). `ui_port`: port of its
-    web app, 0 if it has none. `download_folder`: where it saves finished files, as an absolute path.
-    `folder_marker`: the id in that folder's marker. `folder_away`: it has missed the marker for `node_timeout`.
-
-    `lost_since`: when the leader last heard from it (ms since the epoch), 0 while it is online. `vote_released`: it shut
-    down and gave up its vote until it is back. `drain_until`: deadline to finish its running tasks while it is drained
-    (ms since the epoch), None if it is not.
-    """
+    """A node as the replicated state records it. Its id never changes; its name, addresses and the rest may."""
 
     id: str
     name: str
     address: str
     port: int
+    """The port of the node's API at `address`."""
     raft_address: str
+    """The `host:port` at which the node takes Raft connections."""
     slots: int = DEFAULT_SLOTS
+    """The simultaneous downloads in the node's own configuration. `ClusterSettings.slots_of` has the effective number."""
     tags: dict[str, str] = {}
     version: str = ""
     witness: bool = False
-    """Only in old logs and snapshots. Such a node is read as one that was started drained."""
+    """The flag of a node without downloads in old logs and snapshots. `__post_init__` converts it, so it is always false."""
     command_version: int = 1
+    """The newest version of the log's commands that the node understands (`COMMAND_VERSION`)."""
     joined_at: int = 0
     lost_since: int = 0
+    """When the leader last heard from an offline node, in ms since the epoch; 0 while the node is online."""
     vote_released: bool = False
+    """Whether the node has shut down and given up its vote until it is back."""
     drain_until: int | None = None
+    """For a drained node: until when it may finish its running tasks, in ms since the epoch. None for other nodes."""
     limits: NodeLimits = NodeLimits()
     ui_port: int = 0
+    """The port of the node's web app; 0 if it has none."""
     https_url: str = ""
-    """`https://HOST:PORT` of its API, or empty without HTTPS. With it, its web app uses HTTPS at the same host."""
+    """`https://HOST:PORT` of the node's API, or empty without HTTPS. If it is set, the web app uses HTTPS at that host, too."""
     download_folder: str = ""
+    """The absolute path at which the node saves finished files."""
     folder_marker: str = ""
+    """The id in the marker file of the download folder. Nodes that share a folder have the same."""
     folder_away: bool = False
+    """Whether the marker of the download folder has been missing for `node_timeout`, as when its disk is not mounted."""
     machine: MachineKind = "server"
     booted_at: int = 0
-    """When its machine was started (ms since the epoch)."""
+    """When the node's machine was started, in ms since the epoch."""
     suspended: bool = False
-    """Whether it gave up its vote because its machine went to sleep."""
+    """Whether the node gave up its vote because its machine went to sleep."""
     certificate: bytes = b""
-    """Its TLS certificate (DER), which never changes."""
+    """The node's TLS certificate (DER), which never changes."""
     has_password: bool = False
-    """Whether its own settings have a password. It never serves an open cluster, so the cluster can't be unlocked."""
+    """Whether the node's own settings have a password. Such a node never serves an open cluster, so it prevents unlocking."""
     joining: bool = False
-    """Whether it was admitted, but has not registered yet."""
+    """Whether the node was admitted to the cluster, but has not registered yet."""
     removing: bool = False
-    """Whether it has to hand over its vote, because it is about to be removed."""
+    """Whether the node has to hand over its vote, because it is about to be removed."""
     aliases: tuple[str, ...] = ()
-    """Its former names, and the ids of the nodes that it has succeeded; the oldest first."""
+    """The node's former names, and the ids of the nodes that it has replaced; the oldest first."""
     node_timeout: float = DEFAULT_NODE_TIMEOUT_S
+    """The node's own setting `node_timeout` in seconds. It applies while the node leads, unless the cluster sets one."""
     forget_after: float = DEFAULT_FORGET_AFTER_S
-    """These two are its own settings, in seconds. They apply while it leads, unless the cluster sets them."""
+    """The node's own setting `forget_after` in seconds. It applies while the node leads, unless the cluster sets one."""
     hf_cache: str = ""
-    """The cache of Hugging Face in which it links its models, or empty."""
+    """The cache of Hugging Face in which the node links its models, or empty."""
 
     def __post_init__(self) -> None:
+        """Convert a witness from an old log or snapshot into a node that was started drained, which behaves the same.
+
+        msgspec also calls this after decoding. The struct is frozen, so only `force_setattr` can change it.
+        """
         if self.witness:
             msgspec.structs.force_setattr(self, "witness", False)
             msgspec.structs.force_setattr(self, "drain_until", DRAINED_AT_START)
 
     @property
     def is_drained_at_start(self) -> bool:
-        """Whether it is drained for good, not because somebody is about to switch it off."""
+        """Whether the node is drained permanently by its setting `drained`, and not because it is about to be switched off."""
         return self.drain_until == DRAINED_AT_START
 
     @property
     def sleeps(self) -> bool:
-        """Whether it is normal for its machine to go to sleep."""
+        """Whether it is normal for the node's machine to go to sleep."""
         return self.machine != "server"
 
     @property
     def api_address(self) -> str:
-        """`host:port` of its API."""
+        """The `host:port` of the node's API."""
         return host_port(self.address, self.port)
 
     @property
     def api_url(self) -> str:
-        """The URL of its API for users, with HTTPS if it has that."""
+        """The URL of the node's API for users, with HTTPS if the node has that."""
         return self.https_url or f"http://{self.api_address}"
 
     @property
     def ui_url(self) -> str:
-        """The URL of its web app, or empty."""
+        """The URL of the node's web app, or empty."""
         return f"{self.api_url.rpartition(':')[0]}:{self.ui_port}" if self.ui_port else ""
 
     @property
     def folder(self) -> str:
-        """The id of its download folder, the same for all nodes that share it."""
+        """The id of the node's download folder, the same for all nodes that share the folder."""
         return self.folder_marker or self.id
 
     @property
     def absence(self) -> str:
-        """What it means if the node is offline: `asleep` and `stopped` are normal, `offline` is not. Most machines that
-        sleep can't announce it, so their silence counts as sleep."""
+        """The status to show while the node is offline: `asleep` and `stopped` are normal, `offline` is not.
+
+        Most machines that sleep can't announce it, so their silence counts as sleep.
+        """
         if self.vote_released:
             return "asleep" if self.suspended else "stopped"
         return "offline" if self.machine == "server" else "asleep"
 
     @property
     def references(self) -> tuple[str, ...]:
-        """Everything that means this node in a task or a setting."""
+        """The id, name and aliases by which a task or a setting may name this node."""
         return self.id, self.name, *self.aliases
 
     def with_aliases(self, aliases: Iterable[str]) -> "Member":
-        """Return the record with further aliases."""
+        """Return the member with further aliases, of which it keeps the latest `MAX_ALIASES`."""
         unique = dict.fromkeys(alias for alias in (*self.aliases, *aliases) if alias not in (self.id, self.name))
         return msgspec.structs.replace(self, aliases=tuple(unique)[-MAX_ALIASES:])
 
@@ -178,7 +187,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         return (node is None or node in self.references) and all(self.tags.get(key) == value for key, value in tags)
 
     def registered(self, known: "Member") -> "Member":
-        """Return the record after the node registers again: fields that the cluster sets are taken from `known`."""
+        """Return the record of a node that registers again: its new values, plus those that the cluster has set in `known`."""
         return msgspec.structs.replace(
             self,
             joined_at=known.joined_at,
@@ -203,15 +212,18 @@ class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
     aliases: tuple[str, ...] = ()
     tags: dict[str, str] = {}
     folder: str = ""
-    """The id of its download folder."""
+    """The id of the node's download folder."""
     removed_at: int = 0
-    """In ms since the epoch."""
+    """When the node was removed, in ms since the epoch."""
     deliver_to: str | None = None
-    """Where the files go that were meant for it: another target, `STAY`, or its own name to wait for a new node of that name.
-    None if no user has decided that."""
+    """Where the files go that were meant for the removed node; None if no user has decided that.
+
+    The value is another target, `STAY`, or the node's own name to wait for a new node of that name.
+    """
 
     @classmethod
     def of(cls, member: Member, removed_at: int) -> "RemovedMember":
+        """Return the record that remains of a member that is removed at `removed_at` (ms since the epoch)."""
         return cls(
             id=member.id,
             name=member.name,
@@ -223,10 +235,10 @@ class RemovedMember(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
 
     @property
     def references(self) -> tuple[str, ...]:
-        """Everything that has meant this node in a task or a setting."""
+        """The id, name and aliases by which a task or a setting may still name this node."""
         return self.id, self.name, *self.aliases
 
     @property
     def is_awaited(self) -> bool:
-        """Whether its files wait for a new node of its name."""
+        """Whether the files that were meant for this node wait for a new node of the same name."""
         return self.deliver_to == self.name

@@ -27,22 +27,22 @@ MAX_ELEMENTS = 200_000
 MAX_ATTRIBUTES = 3 * MAX_ELEMENTS
 MAX_FILES = 10_000
 MAX_TEXT = 8_192
-"""Characters of one element; longer text is cut. No element that matters is longer."""
+"""The characters of one XML element that are read; longer text is cut. No element that matters is longer."""
 
 MAX_EXPANSION = 4_000_000
-"""Characters that the entities and default values of a DTD may add to the document."""
+"""The most characters that the entities and default values of a DTD may add to the document."""
 
 MAX_DECLARATIONS = 1_000
-"""Entities and attributes of a DTD. The parser compares each attribute with all earlier ones."""
+"""The most entities and attributes that a DTD may declare. The parser compares each attribute with all earlier ones."""
 
 MAX_NAMESPACE_CHARS = 256
-"""The parser copies a namespace into every name that uses it."""
+"""The longest XML namespace that is accepted, because the parser copies it into every name that uses it."""
 
 MAX_PIECES = 1_000_000
-"""Pieces of a file. aria2 needs 12 bytes for each, whether or not the document has its hash."""
+"""The most pieces of one file. aria2 needs 12 bytes for each, whether or not the document has its hash."""
 
 ASSUMED_BYTES = 1_000_000_000
-"""Size with which the pieces are counted if the document has none."""
+"""The file size that is assumed for the check of `MAX_PIECES` if the document gives none."""
 
 DEFAULT_PRIORITY = 999_999
 """Priority of a link without one (RFC 5854, section 4.2.16.1)."""
@@ -51,23 +51,26 @@ _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*+:")
 
 
 class MetalinkFile(NamedTuple):
-    """A file of a Metalink.
-
-    `urls`: links to the file, the most preferred first. `documents`: links to torrents of the same file. `checksum`:
-    the strongest one that aria2 supports, as `TYPE=HEX`. `size` in bytes, 0 if unknown. `is_signed`: aria2 saves
-    its signature as `NAME.sig`. `filters`: the options with their values that it matches, such as `metalink-os`.
-    """
+    """One file that a Metalink describes."""
 
     name: str
     size: int = 0
+    """The size in bytes; 0 if unknown."""
     urls: tuple[str, ...] = ()
+    """The links to the file, the most preferred first."""
     checksum: str | None = None
+    """The strongest checksum that aria2 supports, as `TYPE=HEX`."""
     documents: tuple[str, ...] = ()
+    """The links to torrents of the same file."""
     is_signed: bool = False
+    """Whether the file has a signature, which aria2 saves as `NAME.sig`."""
     filters: frozenset[tuple[str, str]] = frozenset()
+    """The aria2 options that select this file, each with its value, such as `("metalink-os", "linux")`."""
 
 
 class Metalink(NamedTuple):
+    """The contents of a Metalink document."""
+
     files: tuple[MetalinkFile, ...]
 
     @property
@@ -99,9 +102,11 @@ def read_metalink(data: bytes) -> Metalink:
 
 
 def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile], Mapping[str, str]]) -> bytes:
-    """Return a Metalink without a DTD, in which the files have these names and other links. `links_for` gets each renamed file,
-    and maps its old links to new ones. Raises `InvalidInput`."""
-    from xml.etree import ElementTree  # few nodes ever need it
+    """Return a Metalink without a DTD, in which the files have these `names` and other links.
+
+    `links_for` gets each renamed file, and maps its old links to new ones. Raises `InvalidInput`.
+    """
+    from xml.etree import ElementTree  # Imported late, because few nodes ever need it.
 
     files = read_metalink(data).files
     root = ElementTree.fromstring(data)
@@ -111,7 +116,7 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
         links = links_for(file._replace(name=name))
         for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
             link.text = links.get((link.text or "").strip(), link.text)
-            if link.tag == f"{{{V3}}}url" and "type" not in link.attrib:  # It is optional, but aria2 skips such a link.
+            if link.tag == f"{{{V3}}}url" and "type" not in link.attrib:  # aria2 skips a link without this attribute.
                 link.set("type", (link.text or "").strip().partition(":")[0].lower())
         if file.checksum:
             # aria2 silently ignores a hash in another spelling or place, so it gets the checksum as it expects it.
@@ -122,8 +127,11 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
 
 
 def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") -> bytes:
-    """Return the Metalink with its relative links resolved against the option `metalink-base-uri`, or else the `address` that
-    it has come from. Raises `InvalidInput`."""
+    """Return the Metalink with its relative links made absolute.
+
+    They are resolved against the option `metalink-base-uri`, or else against the `address` that the document has come from.
+    Raises `InvalidInput`.
+    """
     if not (base := options.get("metalink-base-uri") or address):
         return data
     from xml.etree import ElementTree
@@ -141,15 +149,17 @@ def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") ->
             link.text = urljoin(base, (link.text or "").strip())
         resolved = ElementTree.tostring(root, encoding="unicode").encode()
     except (expat.ExpatError, ElementTree.ParseError, LookupError, ValueError, RecursionError):
-        return data  # `read_metalink` gives the reason
+        return data  # `read_metalink` will refuse the document, and give the reason.
     if len(resolved) > MAX_DOCUMENT:
         raise _invalid("metalink.nested")
     return resolved
 
 
 class _Limits:
-    """A first pass that refuses documents which could read a file or become huge. It does not resolve namespaces, because the
-    parser copies them before a handler can stop it."""
+    """A first pass over a Metalink that refuses it if its XML could read a local file or expand to a huge size.
+
+    The pass does not resolve namespaces, because the parser copies them before a handler can stop it.
+    """
 
     def __init__(self, data: bytes) -> None:
         self.has_doctype = False
@@ -177,7 +187,7 @@ class _Limits:
         if self._seen_elements > MAX_ELEMENTS or self._seen_attributes > MAX_ATTRIBUTES:
             raise _invalid("metalink.nested")
         for name, value in attributes.items():
-            # ElementTree ends a namespace with a brace.
+            # ElementTree writes names as `{namespace}name`, so a brace would end the namespace early.
             if name.startswith("xmlns") and (len(value) > MAX_NAMESPACE_CHARS or "}" in value):
                 raise _invalid("metalink.namespace")
 
@@ -196,17 +206,27 @@ class _Limits:
         raise _invalid("metalink.entities")
 
     def _count_declaration(self) -> None:
+        """Count one declaration of the DTD, and refuse the document if its worst-case expansion is too large."""
         self._declarations += 1
         expansion = self._longest_entity * self._references + self._default_chars * self._elements
         if expansion > MAX_EXPANSION or self._declarations > MAX_DECLARATIONS:
             self.refuse()
 
 
+class _Link(NamedTuple):
+    """A link in a Metalink. Links sort by `rank`, and then by their position in the document."""
+
+    rank: int
+    position: int
+    url: str
+
+
 class _Reader:
-    """Handler of the parser's events. Elements of other namespaces are ignored."""
+    """Collects the files of a Metalink from the XML parser's events. Elements of other namespaces are ignored."""
 
     def __init__(self) -> None:
         self.recognized = False
+        """Whether the outermost element is that of a Metalink of version 3 or 4."""
         self.root = ""
         """Namespace and name of the outermost element."""
         self.files: list[MetalinkFile] = []
@@ -217,13 +237,14 @@ class _Reader:
         self._begin()
 
     def _begin(self) -> None:
+        """Reset the values that are collected for one file."""
         self._name = ""
         self._size = 0
         self._is_signed = False
         self._filters: set[tuple[str, str]] = set()
         self._piece_lengths: list[int] = []
-        self._urls: list[tuple[int, int, str]] = []
-        self._documents: list[tuple[int, int, str]] = []
+        self._urls: list[_Link] = []
+        self._documents: list[_Link] = []
         self._digests: dict[str, str] = {}
 
     def start(self, name: str, attributes: dict[str, str]) -> None:
@@ -268,7 +289,7 @@ class _Reader:
             case ("file", "url") | ("resources", "url"):
                 self._link(text, attributes)
             case "file", "metaurl" if attributes.get("mediatype") == "torrent":
-                self._documents.append((_rank(attributes), len(self._documents), text))
+                self._documents.append(_Link(_rank(attributes), len(self._documents), text))
             case (("file" | "verification"), "signature"):
                 self._is_signed = bool(text and attributes.get("mediatype" if inside == "file" else "type"))
             case ("file", "hash") | ("verification", "hash"):
@@ -281,9 +302,9 @@ class _Reader:
         if self._length > MAX_TEXT or any(sign < " " for sign in url):
             raise _invalid(message("metalink.link", name=self._name))
         if attributes.get("type", "").lower() == "bittorrent":
-            self._documents.append((_rank(attributes), len(self._documents), url))
+            self._documents.append(_Link(_rank(attributes), len(self._documents), url))
         elif url.partition("://")[0].lower() in SCHEMES:
-            self._urls.append((_rank(attributes), len(self._urls), url))
+            self._urls.append(_Link(_rank(attributes), len(self._urls), url))
 
     def _end_file(self) -> None:
         if not self._urls and not self._documents:
@@ -295,9 +316,9 @@ class _Reader:
             MetalinkFile(
                 name=self._name,
                 size=self._size,
-                urls=tuple(url for _, _, url in sorted(self._urls)),
+                urls=tuple(link.url for link in sorted(self._urls)),
                 checksum=f"{kind}={self._digests[kind]}" if kind else None,
-                documents=tuple(url for _, _, url in sorted(self._documents)),
+                documents=tuple(link.url for link in sorted(self._documents)),
                 is_signed=self._is_signed,
                 filters=frozenset(self._filters),
             )
@@ -306,8 +327,10 @@ class _Reader:
 
 
 def _rank(attributes: dict[str, str]) -> int:
-    """Return the rank of a link; lower is preferred. Version 4 has `priority` (1 is best), version 3 `preference` (100
-    is best)."""
+    """Return the rank of a link from its XML attributes; a lower rank is preferred.
+
+    Version 4 of Metalink has `priority` (1 is best), and version 3 has `preference` (100 is best).
+    """
     priority, preference = attributes.get("priority", ""), attributes.get("preference", "")
     if priority.isascii() and priority.isdigit() and len(priority) <= 6:
         return int(priority)

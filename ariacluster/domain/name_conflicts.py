@@ -5,11 +5,17 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import Task
 
-FILE_EXISTS, NAME_TAKEN = 13, "storage.name_taken"
-"""aria2's error code, and the message, for a name that is taken and must not change."""
+FILE_EXISTS = 13
+"""aria2's error code for a file name that is taken and must not change."""
+
+NAME_TAKEN = "storage.name_taken"
+"""The message for a file name that is taken and must not change."""
 
 OTHER_CONTENT = "storage.name_taken_by_other"
-"""The message if the same content would have been accepted. Checks for `NAME_TAKEN` match it, too."""
+"""The message for a name that is taken by a file with other content, where the same content would have been accepted.
+
+It begins with `NAME_TAKEN`, so checks for that match it, too.
+"""
 
 CHANGED = "file_error.changed"
 """The message for a file that no longer has the bytes of its download."""
@@ -22,34 +28,38 @@ TAKEN_AWAY = "failure.taken_away"
 
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The rules for naming files in one download folder.
-
-    `overwrites`: they replace intact files that other tasks have published. `renames`: any other name that is taken gets a
-    number, instead of being an error. `merges`: they go into existing folders if each of them can have its name there.
-    `added_at`: when their task was added (ms since the epoch); a late copy doesn't replace the files of a newer task.
-    """
+    """The rules for naming a task's files in one download folder."""
 
     overwrites: bool = False
+    """Whether the files replace intact files that other tasks have published under the same name."""
     renames: bool = True
+    """Whether a file gets a number if its name is taken and it may not overwrite. Otherwise, that is an error."""
     merges: bool = False
+    """Whether the files go into existing folders, provided that each of them can have its name there."""
     added_at: int = 0
+    """When the task was added, in ms since the epoch. A late copy doesn't replace the files of a newer task."""
     group_depth: int | None = None
-    """For a group: the number of folders above its own. Deleting it removes the empty ones below them."""
+    """For a group: the number of folders above the group's own. Deleting the group removes empty folders only below them."""
     replace_asked_at: int = 0
-    """For a group: it may replace the files that it inherits from groups that were added until then (ms since the epoch)."""
+    """For a group: when a user last asked it to replace files, in ms since the epoch.
+
+    It may replace the files that it has taken over from removed groups of the same source, if those were added before that
+    time.
+    """
 
 
 def naming_of(task: Task, *, is_destination: bool, is_temporary: bool = False) -> Naming:
-    """Return the task's rules for one folder. `is_destination`: the user expects the files there, unlike a further copy.
-    `is_temporary`: they only wait there for their delivery, so any name will do."""
+    """Return the rules for naming a task's files in one download folder.
+
+    `is_destination` means that the user expects the files there, unlike those of a further copy. `is_temporary` means that they
+    only wait there for their delivery, so any name will do.
+    """
     naming = Naming(added_at=task.created_at, group_depth=task.spec.path.count("/") if task.listing else None)
     if is_temporary:
         return naming
     spec = task.spec
-    overwrites, renames = (
-        spec.options.get("allow-overwrite") == "true",
-        spec.options.get("auto-file-renaming") != "false",
-    )
+    overwrites = spec.options.get("allow-overwrite") == "true"
+    renames = spec.options.get("auto-file-renaming") != "false"
     if task.listing:
         return replace(naming, overwrites=overwrites, renames=False, replace_asked_at=task.listing.replace_asked_at)
     # `addMetalink` makes a task of each file, and these share their folders.

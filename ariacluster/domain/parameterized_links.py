@@ -9,11 +9,14 @@ from ariacluster.domain.errors import InvalidInput
 _PARAMETER = re.compile(
     r"\{([^{}]*+)\}|\[([0-9]{1,9}-[0-9]{1,9}|[a-z]{1,6}-[a-z]{1,6}|[A-Z]{1,6}-[A-Z]{1,6})(?::([1-9][0-9]{0,8}))?\]"
 )
+"""Matches a list such as `{a,b}`, or a range of numbers or letters with an optional step, such as `[01-10:2]`."""
 
 
 def expand_links(urls: Sequence[str], limit: int) -> list[str]:
-    """Return the links for all values of their parameters. Raises `InvalidInput` for more than `limit` links, or parameters
-    in a link."""
+    """Return the links for all values of their parameters: `a[1-2]` becomes `a1` and `a2`.
+
+    Raises `InvalidInput` if there would be more than `limit` links, or if one link has more than `limit` parameters.
+    """
     expanded: list[str] = []
     for url in urls:
         links, end = [""], 0
@@ -21,17 +24,25 @@ def expand_links(urls: Sequence[str], limit: int) -> list[str]:
             values = _values(found, limit + 1)
             if max(count, len(expanded) + len(links) * len(values)) > limit:
                 raise InvalidInput("input.many_parameters", most=limit, field="urls")
-            links, end = [link + url[end : found.start()] + value for link in links for value in values], found.end()
+            text_before = url[end : found.start()]
+            links = [link + text_before + value for link in links for value in values]
+            end = found.end()
         expanded += [link + url[end:] for link in links]
     return expanded
 
 
 def _values(parameter: re.Match[str], limit: int) -> list[str]:
+    """Return at most `limit` values of one parameter. A range of letters counts like a number in base 26."""
     choices, bounds, step = parameter.groups()
     if bounds is None:
         return choices.split(",")[:limit]
     first, last = bounds.split("-")
-    zero, base = ("0", 10) if first.isdigit() else ("a" if first.islower() else "A", 26)
+    if first.isdigit():
+        zero, base = "0", 10
+    elif first.islower():
+        zero, base = "a", 26
+    else:
+        zero, base = "A", 26
 
     def read(text: str) -> int:
         return reduce(lambda number, digit: number * base + ord(digit) - ord(zero), text, 0)

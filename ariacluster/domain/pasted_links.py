@@ -17,11 +17,14 @@ MAX_DECODINGS = 3
 """How often a link may have been escaped."""
 
 _CLEAN = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]+(?::[0-9]+)?(?:/[\w~/.%+-]*(?:\?[\w~/.=&%+-]*)?)?(?<!\.)", re.ASCII)
-"""Fast path: nothing to do for most links."""
+"""Matches a link that needs no cleaning. Most links do, so they skip the slow path."""
 
 _INVISIBLE = re.compile("[\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060-\u2064\u2066-\u2069\ufeff]")
 _STRAY_JOINERS = re.compile("(?<![^\0-\x7f])[\u200c\u200d]+")
-"""Joiners after non-ASCII characters stay: they are part of Persian and Indic words, and of emoji."""
+"""Matches zero-width joiners that have slipped into ASCII text.
+
+Joiners after non-ASCII characters stay: they are part of Persian and Indic words, and of emoji.
+"""
 
 _ENTITY = re.compile(r"&(?:amp|quot|apos|lt|gt|nbsp|#[0-9]{1,6}|#[xX][0-9a-fA-F]{1,5});")
 _JSON_ESCAPE = re.compile(r"\\(?:u00|x)([2-7][0-9a-fA-F])")
@@ -36,6 +39,8 @@ _START = re.compile(
     )""",
     re.IGNORECASE | re.VERBOSE,
 )
+"""Matches the start of a link, also with a mangled or percent-encoded scheme such as `ttp://` or `https%3A%2F`."""
+
 _SCHEME = re.compile(r"(h?ttps?|hxxps?|s?ftp)[:：]([/\\／]+)", re.IGNORECASE)
 _SEPARATORS = '\\s<>"`«»“”„‘’「」『』《》【】，。；！？、'
 _END = re.compile(f"[{_SEPARATORS}]")
@@ -43,26 +48,34 @@ _END_OR_MARK = re.compile(rf"\[/|[{_SEPARATORS}()\[\]{{}}']")
 _UNSAFE = re.compile(rf"[{_SEPARATORS}\\\u200c\u200d]")
 _WORD = re.compile(f"[^{_SEPARATORS}]+")
 _NEXT_LINK = rf"(?!(?<=&tr=|&[wxa]s=)[hf])(?!www\.[\w.-]{{1,253}}(?![\w./:-])){_START.pattern}"
-"""The trackers and sources of a magnet link, and sites in a file name, are not links of their own."""
+"""The pattern for the start of a further link.
+
+The trackers and sources of a magnet link, and sites in a file name, are not links of their own.
+"""
 
 _LINE_END = re.compile(rf"[\r\n\t<>`]|{_NEXT_LINK}", _START.flags)
+"""Matches the latest possible end of a link with spaces that begins the text."""
+
 _MAGNET_END = re.compile(f'["«»“”]|{_LINE_END.pattern}', _START.flags)
+"""Matches the latest possible end of a magnet link with spaces inside the text."""
+
 _URL_END = re.compile(f"{_MAGNET_END.pattern}|{_START.pattern}", _START.flags)
-"""The latest end of a link that begins the text, and of a magnet link or another link inside the text."""
+"""Matches the latest possible end of any other link with spaces inside the text."""
 
 _LISTED = re.compile(r"(?<![^\s,;|])((?:https?|s?ftp)://[^\s,;|?]+)[,;|](?=(?:https?|s?ftp)://)")
-"""A link without a query, and its separator from the next one."""
+"""Matches a link without a query, and the comma, semicolon or bar that separates it from the next link."""
 
 _HAS_PATH = re.compile(r"[\w\]][/\\]")
 _CLOSING = {")": "(", "]": "[", "}": "{"}
 
 _HASH = re.compile(r"(?:(?:urn:)?btih:)?([0-9A-Fa-f]{40})")
-"""An info hash by itself: torrent clients take it for a magnet link."""
+"""Matches an info hash by itself, which torrent clients take for a magnet link."""
 
 _TOPIC = re.compile(r"urn:btih:([0-9A-Fa-f]{40}|[A-Za-z2-7]{32})(?![0-9A-Za-z])", re.IGNORECASE)
 _WELL_FORMED = re.compile(
     r"magnet:\?(?>(?:[!-%'-~]+&)*?xt=urn:btih:(?:[0-9A-Fa-f]{40}|[A-Za-z2-7]{32})(?![^&]))(?:&[!-%'-~]+)*", re.ASCII
 )
+"""Matches a magnet link that aria2 can read as it is."""
 
 _FILE_TYPES = BINARY | {
     "csv", "htm", "html", "json", "md5", "meta4", "metalink", "sha1", "sha256", "sha512", "sig", "srt", "torrent",
@@ -75,10 +88,10 @@ _BARE_SERVER = re.compile(
         | [\w-]{1,63}:[0-9]{1,5}/""",
     re.IGNORECASE | re.VERBOSE,
 )
-"""The start of a link without a scheme. It needs a path or a port, because `debian.torrent` looks like a host name, too."""
+"""Matches the start of a link without a scheme. It needs a path or port, because `debian.torrent` looks like a host, too."""
 
 _PUNCTUATION = ".,;:!?'\"*…"
-"""Follows links in sentences."""
+"""The characters that follow a link in a sentence, and so are stripped from its end."""
 
 _WRAPPED_CHARS = 60
 """Shortest line that a mail program or a terminal breaks a link into."""
@@ -150,7 +163,7 @@ def _end_of(text: str, start: int) -> int:
     before = text[start - 1 : start]
     ends_at_bracket = not is_magnet or before in "([{="
     end = _token_end(text, start, ends_at_bracket=ends_at_bracket)
-    if is_magnet:  # its name is often not escaped
+    if is_magnet:  # The name in a magnet link often has unescaped spaces.
         end += len(_text_until(_MAGNET_END if start else _LINE_END, text, end))
     elif _HAS_PATH.search(text, start, end) and (start == 0 or text[end : end + 1] in " \xa0【《「"):
         rest = _text_until(_URL_END if start else _LINE_END, text, end)
@@ -161,7 +174,7 @@ def _end_of(text: str, start: int) -> int:
         return len(bare if _has_file_type(bare) and "?" not in bare else link.rstrip("\"',;"))
     if before == "'":
         link = link.partition("'")[0]
-    link = link.partition("[/")[0]  # BBCode
+    link = link.partition("[/")[0]  # In BBCode, `[/url]` follows the link.
     if ends_at_bracket:
         link = _inside_brackets(link)
     # Signatures and other tokens in base64 can end with an underscore.
@@ -169,8 +182,11 @@ def _end_of(text: str, start: int) -> int:
 
 
 def _token_end(text: str, start: int, *, ends_at_bracket: bool) -> int:
-    """Return the position of the next separator. Inside the text, stop at the quote or bracket that ends the link: links in
-    a row would each read all the others."""
+    """Return the position of the first separator after the link that begins at `start`.
+
+    If the link doesn't begin the text, the quote or bracket that closes it counts as a separator. Otherwise, each of many links
+    in a row would read all the following ones, which takes quadratic time.
+    """
     open_brackets: list[str] = []
     for found in (_END_OR_MARK if start else _END).finditer(text, start):
         mark = found[0]
@@ -190,20 +206,25 @@ def _text_until(end: re.Pattern[str], text: str, start: int) -> str:
 
 
 def _unescaped_part(link: str, rest: str, *, is_first: bool) -> int:
-    """Return how many characters of `rest` belong to a link with unescaped spaces or punctuation: up to the last field of its
-    query, or up to the first file type. Without one, all of them, but only if the text begins with the link."""
+    """Return how many characters of `rest` still belong to `link`, which has unescaped spaces or punctuation.
+
+    The link goes on up to the last field of its query, or up to the first word with a known file extension. Without either, it
+    may take all of `rest`, but only if the text begins with the link (`is_first`).
+    """
     if is_first and "?" in link and (query := re.match(r'.*&[\w-]+=\S*|"\S*[]}]', rest)):
         return query.end()
     if _has_file_type(link.rstrip(_PUNCTUATION + ")]}")):
         return 0
     for word in _WORD.finditer(rest):
         bare = word[0].rstrip(_PUNCTUATION + ")]}")
-        if _has_file_type(f"name{bare}"):  # the word may be only the extension
+        if _has_file_type(f"name{bare}"):  # The word may be only the extension, as in `file .zip`.
             return word.start() + len(bare)
     if not is_first or re.search("[?&=]", link):
         return 0
-    continues = not link.endswith("/") if rest[:1] in " \xa0" else re.search(r"\.[A-Za-z0-9]{1,5}(?:$|\?)", rest)
-    return len(rest) if continues else 0
+    if rest[:1] in " \xa0":
+        return 0 if link.endswith("/") else len(rest)
+    has_extension = re.search(r"\.[A-Za-z0-9]{1,5}(?:$|\?)", rest)
+    return len(rest) if has_extension else 0
 
 
 def _has_file_type(text: str) -> bool:
@@ -212,7 +233,7 @@ def _has_file_type(text: str) -> bool:
 
 
 def _inside_brackets(link: str) -> str:
-    """Return the link up to the first bracket that closes one before it."""
+    """Cut a link at the first closing bracket that has no opening one inside the link."""
     open_brackets: list[str] = []
     for at, char in enumerate(link):
         if char in "([{":
@@ -223,6 +244,10 @@ def _inside_brackets(link: str) -> str:
 
 
 def _clean(link: str, *, is_packed: bool = False) -> str:
+    """Return one link as aria2 reads it: unpacked, with a repaired scheme and host, and with unsafe characters escaped.
+
+    `is_packed` means that the link was already inside a link such as `thunder://`, and is not unpacked again.
+    """
     for _ in range(MAX_DECODINGS):
         if not re.match(r"[A-Za-z]+%", link):
             break
@@ -236,7 +261,7 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
     if lower(link[:4]) == "www.":
         link = f"https://{link}"
     found = _SCHEME.match(link)
-    while found and (repeated := _SCHEME.match(link, found.end())):  # http://https://…
+    while found and (repeated := _SCHEME.match(link, found.end())):  # The last scheme of `http://https://…` counts.
         found = repeated
     if found is None:
         return _escape(link)
@@ -261,7 +286,7 @@ def _ascii_host(address: str) -> str:
     authority = re.split("[/#]", address, maxsplit=1)[0]
     login, at, host = authority.rpartition("@")
     if not host.isascii():
-        import idna  # loads large tables, and few links need it
+        import idna  # Imported late, because it loads large tables and few links need it.
 
         name, colon, port = host.partition(":")
         try:
@@ -273,7 +298,7 @@ def _ascii_host(address: str) -> str:
 
 
 def _packed_link(link: str) -> str:
-    """Return the link inside one of Thunder, FlashGet or QQ Downloader."""
+    """Return the link that is encoded in a link of the download managers Thunder, FlashGet or QQ Downloader."""
     packed = re.split("[/&]", link.partition("://")[2], maxsplit=1)[0]
     try:
         text = base64.b64decode(packed + "=" * (-len(packed) % 4)).decode()
@@ -296,12 +321,13 @@ def _clean_magnet(link: str) -> str:
 
 
 def _build_magnet(query: str) -> str:
+    """Return a well-formed magnet link for a query; empty if it has no info hash or must be decoded once more."""
     topic, others = "", []
     for field in query.split("&")[:MAX_FIELDS]:
         key, _, value = field.partition("=")
         key, value = lower(decoded(key)).strip(), decoded(value.replace("+", " ")).strip()
         if key.partition(".")[0] == "xt":
-            if "&" in value:  # all of it was escaped twice
+            if "&" in value:  # The whole query was escaped twice.
                 return ""
             topic = topic or next(iter(_TOPIC.findall(value)), "")
         elif key and value:

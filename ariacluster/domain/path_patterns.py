@@ -22,12 +22,14 @@ MAX_CHARS = 16_000
 """Limit of all patterns together, because they are stored in one task."""
 
 MAX_SELECTIONS = 16
-"""Each path of a listing is compared with all of them."""
+"""The most pairs of `include` and `exclude` in one group, because each path of a listing is compared with all of them."""
 
 MAX_ACCEPTING_CHARS = 350
-"""The command with these patterns must fit into the error of a task."""
+"""The longest text of `--exclude` options that `accepting` suggests. It must fit into the error of a task."""
 
 _TOKEN = re.compile(r"\[!?+.[^]]{0,100}]|.", re.DOTALL)
+"""Matches one element of a pattern: a set such as `[a-c]`, or a single character."""
+
 _RANGE = re.compile(r"(.)(?:-(.))?", re.DOTALL)
 _SPECIAL = re.compile(r"[*?[]")
 
@@ -46,10 +48,12 @@ def escape(path: str) -> str:
 
 
 def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str], bool]:
-    """Return a function that tells whether one of the patterns matches a path, `or_below` it could match something.
+    """Return a function that tells whether one of the patterns matches a path.
 
-    `fnmatch` can take quadratic time. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which
-    reads a path once: each bit stands for a position in a pattern.
+    With `or_below`, the function also accepts a folder in which a pattern could match something.
+
+    `fnmatch` can take quadratic time. This is the Shift-And algorithm (Baeza-Yates and Gonnet, 1992), which reads a path once:
+    each bit stands for a position in a pattern.
     """
     positions: defaultdict[str, int] = defaultdict(int)
     starts, ends, bit = 0, 0, 1
@@ -57,7 +61,8 @@ def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str
         starts |= bit
         for token in _TOKEN.findall(pattern.removeprefix("./").strip("/") + "/"):
             positions[token] |= bit
-            bit <<= token != "*"
+            if token != "*":  # A star stays at its position, however many characters it matches.
+                bit <<= 1
         ends |= bit
         bit <<= 1
     stars = positions.pop("*", 0) | ends
@@ -70,7 +75,9 @@ def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str
     def matches(path: str) -> bool:
         reached = starts
         for char in f"{path}/":
-            if not (reached := (reached & positions_for(char)) << 1 | reached & stars):
+            advanced = (reached & positions_for(char)) << 1
+            reached = advanced | (reached & stars)
+            if not reached:
                 break
         return bool(reached if or_below else reached & ends)
 
@@ -78,7 +85,11 @@ def matcher(patterns: Iterable[str], *, or_below: bool = False) -> Callable[[str
 
 
 def _index_sets(sets: dict[str, int]) -> tuple[list[int], list[int]]:
-    """Return the code points at which sets such as `[a-c]` begin or end, and the bits of the sets that match from each on."""
+    """Build a table that tells, by binary search, which character sets such as `[a-c]` contain a character.
+
+    `sets` has the position bits of each set. The result is the code points at which any set begins or ends, and for each of
+    them the bits of the sets that match from there on.
+    """
     flips = defaultdict(int, {0: sum(bits for token, bits in sets.items() if token.startswith("[!"))})
     for token, bits in sets.items():
         end = 0
@@ -124,14 +135,17 @@ def folder_selector(group: GroupSpec) -> Callable[[str], bool]:
 
 
 def acceptor(group: GroupSpec) -> Callable[[SkippedEntry], bool]:
-    """Return a function that tells whether the user does without the files that a skipped entry may hide."""
+    """Return a function that tells whether the group's `exclude` accepts that the files behind a skipped entry are missing."""
     # A pattern for hidden files, such as `*/.*`, would match the three dots, too.
     matches = matcher(pattern for pattern in group.exclude if pattern.endswith((REST, "/*")))
     return lambda entry: matches(entry.rest)
 
 
 def accepting(skipped: Skipped) -> list[str]:
-    """Return the `exclude` patterns that accept all blocking entries: one for each, unless they are too many."""
+    """Return the `exclude` patterns with which a group completes despite its blocking skipped entries.
+
+    There is one pattern for each entry, or two that match any entry if the entries are too many.
+    """
     blocking = [entry for entry in skipped.first if entry.is_blocking]
     patterns = list(dict.fromkeys(escape(entry.rest) for entry in blocking))
     is_too_long = len(exclude_options(patterns)) > MAX_ACCEPTING_CHARS
@@ -158,7 +172,7 @@ def extended(group: GroupSpec, added: Selection) -> GroupSpec:
 
 
 def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
-    """Return the group with the files of another, as far as it doesn't exclude them."""
+    """Return `group` extended by the selections of `other`, except for the files that `group` excludes."""
     for added in selections_of(excluding(other, group.exclude)):
         if not any(_contains(old, added) for old in selections_of(group)):
             group = replace(group, earlier=(*group.earlier, added))
@@ -166,9 +180,10 @@ def united(group: GroupSpec, other: GroupSpec) -> GroupSpec:
 
 
 def merged(base: GroupSpec, later: GroupSpec, earlier: GroupSpec) -> GroupSpec:
-    """Return `later` with the selections of both versions of `base`, which were changed without knowing of each other.
+    """Merge the patterns of two versions of the group `base` that were changed without knowing of each other.
 
-    The new exclusions of one version apply to the files of `base`, but not to those that the other has newly asked for.
+    The result is `later` with the selections of both. The new exclusions of one version apply to the files of `base`, but not
+    to those that the other version has newly asked for.
     """
     excluded = [pattern for pattern in (*later.exclude, *earlier.exclude) if pattern not in base.exclude]
     selections: list[Selection] = []
@@ -182,17 +197,18 @@ def merged(base: GroupSpec, later: GroupSpec, earlier: GroupSpec) -> GroupSpec:
 
 
 def excluding(group: GroupSpec, patterns: Collection[str]) -> GroupSpec:
-    """Return the group without the files that match."""
+    """Return the group with these patterns added to the `exclude` of each of its selections."""
     earlier = tuple(Selection(old.include, _joined(old.exclude, patterns)) for old in group.earlier)
     return replace(group, exclude=_joined(group.exclude, patterns), earlier=earlier)
 
 
 def covers(wide: GroupSpec, narrow: GroupSpec) -> bool:
-    """Return whether the patterns alone show that one group selects all files of another."""
+    """Return whether the patterns alone show that `wide` selects all files that `narrow` selects."""
     return all(any(_contains(outer, inner) for outer in selections_of(wide)) for inner in selections_of(narrow))
 
 
 def _contains(outer: Selection, inner: Selection) -> bool:
+    """Return whether `outer` selects all that `inner` does. Patterns are compared as text, so False may be too cautious."""
     includes_all = not outer.include or (bool(inner.include) and set(inner.include) <= set(outer.include))
     return includes_all and set(outer.exclude) <= set(inner.exclude)
 

@@ -7,10 +7,10 @@ from ariacluster.domain.aria2_options import DECIMAL
 from ariacluster.domain.task import Task
 
 DEFAULT_RATIO = 1.0
-"""As in aria2, it also applies to a torrent that has only a `seed-time`."""
+"""The `seed-ratio` of a torrent that sets none. As in aria2, it also applies if the torrent has a `seed-time`."""
 
 MAX_INTERRUPTION_S = 3600
-"""Seeding ends if it can't continue for this long. That leaves time to update and restart a machine."""
+"""The time after which interrupted seeding is given up. It is long enough to update and restart a machine."""
 
 
 def wants_seeding(options: Mapping[str, str]) -> bool:
@@ -21,15 +21,21 @@ def wants_seeding(options: Mapping[str, str]) -> bool:
 
 
 def will_seed(task: Task, is_seeding: bool) -> bool:
-    """Return whether the task seeds once its files are published. `is_seeding`: aria2 has begun to; otherwise the node needs
-    the task's torrent to start."""
+    """Return whether the task seeds once its files are published.
+
+    `is_seeding` means that aria2 has already begun to seed. Otherwise, the node needs the task's stored torrent to start.
+    """
     return (is_seeding or task.torrent is not None) and wants_seeding(task.spec.options)
 
 
 def has_seeded_enough(options: Mapping[str, str], size: int, uploaded: int, seeded_s: float) -> bool:
-    """Return whether the ratio or the time is reached. `size` and `uploaded` in bytes. A ratio of 0 is never reached."""
-    ratio, minutes = _number(options, "seed-ratio", DEFAULT_RATIO), _number(options, "seed-time", math.inf)
-    return not wants_seeding(options) or seeded_s >= 60 * minutes or (ratio > 0 and uploaded >= ratio * size)
+    """Return whether a torrent has reached its `seed-ratio` or `seed-time`. Sizes are in bytes; a ratio of 0 is no limit."""
+    if not wants_seeding(options):
+        return True
+    if seeded_s >= 60 * _number(options, "seed-time", math.inf):
+        return True
+    ratio = _number(options, "seed-ratio", DEFAULT_RATIO)
+    return ratio > 0 and uploaded >= ratio * size
 
 
 def _number(options: Mapping[str, str], name: str, default: float) -> float:

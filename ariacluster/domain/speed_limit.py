@@ -17,12 +17,15 @@ _HOURS = re.compile(r"(?:([a-z]{3})(?:-([a-z]{3}))? )?(\d\d):([0-5]\d)-(\d\d):([
 
 
 class Span(NamedTuple):
-    """A time span in every week: its beginning in minutes since Monday 00:00, and its length in minutes."""
+    """A time span that recurs every week."""
 
     begin: int
+    """The start in minutes since Monday 00:00."""
     length: int
+    """The duration in minutes."""
 
     def contains(self, minute: int) -> bool:
+        """Return whether the span includes this minute of the week. A span may wrap from Sunday into Monday."""
         return (minute - self.begin) % WEEK_MINUTES < self.length
 
 
@@ -30,15 +33,24 @@ def parse_hours(text: str) -> list[Span]:
     """Parse `mon-fri 08:00-17:00, sat 22:00-06:00`; without days, hours apply every day. Raises `InvalidInput`."""
     spans = []
     for part in filter(None, (" ".join(part.lower().split()) for part in text.split(","))):
-        found = _HOURS.fullmatch(part)
-        first, last = (found[1] or "mon", found[2] or found[1] or "sun") if found else ("", "")
-        begin, end = (int(found[i]) * 60 + int(found[i + 1]) for i in (3, 5)) if found else (0, 0)
-        if first not in DAYS or last not in DAYS or begin >= DAY_MINUTES or end > DAY_MINUTES or begin == end:
-            raise InvalidInput("input.hours", text=part, days=DAYS, field="slow_hours")
-        start, more_days = DAYS.index(first), (DAYS.index(last) - DAYS.index(first)) % 7
-        length = (end - begin) % DAY_MINUTES or DAY_MINUTES
-        spans += [Span(day * DAY_MINUTES + begin, length) for day in range(start, start + more_days + 1)]
+        spans += _parse_part(part)
     return spans
+
+
+def _parse_part(part: str) -> list[Span]:
+    """Return one span for each day of a text such as `mon-fri 08:00-17:00`. Raises `InvalidInput`."""
+    if found := _HOURS.fullmatch(part):
+        first_day = found[1] or "mon"
+        last_day = found[2] or found[1] or "sun"
+        begin = int(found[3]) * 60 + int(found[4])
+        end = int(found[5]) * 60 + int(found[6])
+        are_times_valid = begin < DAY_MINUTES and end <= DAY_MINUTES and begin != end
+        if first_day in DAYS and last_day in DAYS and are_times_valid:
+            start = DAYS.index(first_day)
+            more_days = (DAYS.index(last_day) - start) % 7
+            length = (end - begin) % DAY_MINUTES or DAY_MINUTES
+            return [Span(day * DAY_MINUTES + begin, length) for day in range(start, start + more_days + 1)]
+    raise InvalidInput("input.hours", text=part, days=DAYS, field="slow_hours")
 
 
 def is_scheduled(settings: ClusterSettings, minute: int) -> bool:
@@ -54,21 +66,23 @@ def minutes_to_next_change(settings: ClusterSettings, minute: int) -> int | None
 
 
 def settings_at(settings: ClusterSettings, now: int) -> ClusterSettings:
-    """Return the settings that apply at `now` (ms since the epoch). A choice of slow mode expires without a command, so it
-    also does on a node that has no leader."""
+    """Return the settings that apply at `now` (ms since the epoch): an expired choice of slow mode is back at `auto`.
+
+    The choice expires without a command in the log, so that it also does on a node that has no leader.
+    """
     if 0 < settings.slow_mode_until <= now:
         return replace(settings, slow_mode=SlowMode.AUTO, slow_mode_until=0)
     return settings
 
 
 def is_slow(settings: ClusterSettings, now: int, minute: int) -> bool:
-    """Return whether the slow speed limit applies at `now`, which is the local time `minute`."""
+    """Return whether the slow speed limit applies at `now`. `minute` is the same time locally, counted from Monday 00:00."""
     mode = settings_at(settings, now).slow_mode
     return is_scheduled(settings, minute) if mode == SlowMode.AUTO else mode == SlowMode.ON
 
 
 def current_limit(settings: ClusterSettings, now: int, minute: int) -> int:
-    """Return the limit (bytes/s) of all nodes together at that time; 0: no limit."""
+    """Return the download limit of all nodes together in bytes/s; 0 for none. `now` and `minute` are as for `is_slow`."""
     limits = [settings.speed_limit, settings.slow_speed_limit if is_slow(settings, now, minute) else 0]
     return min((limit for limit in limits if limit), default=0)
 

@@ -11,7 +11,7 @@ from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec
 from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
 
 LATEST_MS = 253_402_300_799_000
-"""The last second of the year 9999: `datetime` cannot represent a later one."""
+"""The last second of the year 9999, in ms since the epoch. `datetime` cannot represent a later time."""
 
 
 class TaskState(StrEnum):
@@ -39,15 +39,15 @@ FINAL = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED})
 """States that a task leaves only on a user's request."""
 
 SYNCED_ON_SCHEDULE = frozenset({TaskState.COMPLETED, TaskState.FAILED})
-"""States in which a group's schedule applies. In the others, it is still running, or a user has stopped it."""
+"""The states in which a group is synced at its interval. In the others, it is still running, or a user has stopped it."""
 
 UNFINISHED_STATES = tuple(state.value for state in TaskState if state not in FINAL)
 
 ATTENTION = "attention"
-"""In a filter, this status selects the tasks that have any `Trouble`."""
+"""The status in a filter that selects the tasks that have any `Trouble`."""
 
 INTACT = "intact"
-"""In a filter, this status selects the completed tasks, except those that have lost their files."""
+"""The status in a filter that selects the completed tasks, except those that have lost their files."""
 
 
 class Trouble(StrEnum):
@@ -55,30 +55,31 @@ class Trouble(StrEnum):
 
     FAILED = "failed"
     LOGIN = "login"
-    """It has failed for lack of a login."""
+    """The task has failed for lack of a login."""
     LOST = "lost"
-    """It is completed, but no node has all its files any more."""
+    """The task is completed, but no node has all its files any more."""
     NO_TARGET = "no_target"
-    """Its `deliver_to` matches no node."""
+    """The task's `deliver_to` matches no node."""
     NO_NODE = "no_node"
-    """No node has the name or the tags that it requires."""
+    """No node has the name or the tags that the task requires."""
     NO_ROOM = "no_room"
     NO_SERVER = "no_server"
-    """Its server has been unreachable for long, or its name is probably misspelled."""
+    """The task's server has been unreachable for long, or the server's name is probably misspelled."""
     HELD = "held"
-    """The cluster has paused it, and its reason says why."""
+    """The cluster has paused the task, and `Task.reason` says why."""
     CHOICE = "choice"
-    """It has stopped until the user has chosen which files to get, such as those of a torrent."""
+    """The task waits until the user has chosen which files to get, such as those of a torrent."""
     OUTDATED = "outdated"
-    """It is a completed group, and its schedule can't bring it up to date."""
+    """The task is a completed group, and its regular syncs can't bring it up to date."""
 
 
 class Transition(NamedTuple):
-    """A transition from any of `sources` to `target`. `when` describes its cause."""
+    """An allowed change of a task's state, from any of `sources` to `target`."""
 
     sources: frozenset[TaskState]
     target: TaskState
     when: str
+    """The cause of the change, as the documentation shows it."""
 
 
 TRANSITIONS: dict[str, Transition] = {
@@ -127,34 +128,42 @@ TRANSITIONS: dict[str, Transition] = {
 
 
 class FailureKind(StrEnum):
-    """Cause of a failed attempt; it decides whether and where the task is retried."""
+    """The cause of a failed attempt, which decides whether and where the task is retried."""
 
     ORIGIN = "origin"
+    """The server or the connection to it has failed."""
     NODE = "node"
+    """The node has failed, for example because its disk is full."""
     LOST = "lost"
+    """The node went offline during the attempt."""
     LINK = "link"
+    """The link doesn't work, for example with 403 or 404."""
     CONTENT = "content"
+    """The downloaded bytes are wrong, for example by their checksum."""
     THROTTLED = "throttled"
+    """The server is busy or limits its clients."""
     UNREACHABLE = "unreachable"
+    """No connection to the server could be made."""
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """How an attempt failed. `code`: aria2's error code, 0 if aria2 was not involved. `message`: a sentence for users.
-
-    `ran`: if the download may have crashed the node, how long (ms) it had run by then, else -1. `fetched`: bytes
-    downloaded by then, as far as known. `since`: start of the current server problem (ms since the epoch), 0 for other
-    kinds of failures.
-    """
+    """The record of one failed attempt of a task."""
 
     attempt: int
     node: str
     at: int
+    """The time of the failure, in ms since the epoch."""
     kind: FailureKind
     code: int = 0
+    """The error code of aria2; 0 if aria2 was not involved."""
     message: str = ""
+    """A sentence for users."""
     ran: int = -1
+    """If the download may have crashed the node: the ms for which it had run by then. Otherwise -1."""
     fetched: int = 0
+    """The bytes that were downloaded until the failure, as far as known."""
     since: int = 0
+    """When the server became busy or unreachable, in ms since the epoch; 0 for other kinds of failures."""
 
 
 class FileEntry(msgspec.Struct, frozen=True, gc=False):
@@ -165,96 +174,107 @@ class FileEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 MAX_KEPT_PATHS = 8
-"""Paths in `KeptFiles`. A command must stay below 32 KB."""
+"""The most paths that `KeptFiles` lists, because a command must stay below 32 KB."""
 
 
 class KeptFiles(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The files in a group's folder that differ from its download, and stay: the user has edited them or put them there."""
 
     paths: tuple[str, ...]
-    """The first of them, relative to the download folder."""
+    """The first few of these files, relative to the download folder."""
     has_older: bool = False
-    """Some are not the user's, but older versions from an earlier download, which `--replace` would update."""
+    """Whether some of the files are not the user's, but older versions that `--replace` would update."""
 
 
 class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The files that the attempt number `attempt` has downloaded. `files` lists at most `MAX_FILES` of them, with the paths
-    that they have if no disk objects; `file_count` counts all. `manifest`: the id of their full description, which lies in
-    each folder that has a copy. A dry run has no files and no copies, and `total_bytes` is the size on the server.
-
-    The manifest of a group has the id of its task, and its `attempt` is the last one that has downloaded a file.
-    """
+    """The files that a completed download has produced. A dry run has neither files nor copies."""
 
     total_bytes: int
+    """The size of all files; for a dry run, the size on the server."""
     file_count: int
+    """The number of all files, including those that `files` leaves out."""
     files: tuple[FileEntry, ...] = ()
+    """At most `MAX_FILES` of the files. `Copy.paths` has the exceptions where a download folder needed another name."""
     manifest: str = ""
+    """The id of the full description of the files, which lies in each folder that has a copy.
+
+    For a group, it is the id of the task.
+    """
     attempt: int = 0
+    """The number of the attempt that has downloaded the files; for a group, the last one that has downloaded a file."""
     kept: KeptFiles | None = None
-    """For a group: those in the folder where the attempt has run."""
+    """For a group: the user's differing files in the download folder in which the attempt has run."""
 
 
 class CopyState(StrEnum):
-    """State of a copy."""
+    """The state of a task's files in one download folder."""
 
     WANTED = "wanted"
+    """The folder is to get the files."""
     PARTIAL = "partial"
-    """The folder may have any files of a group, also outdated ones. This takes the place of `WANTED` for groups."""
+    """The folder is to get a group's files, and may have any of them already, also outdated ones.
+
+    Groups use this state instead of `WANTED`.
+    """
     STORED = "stored"
     DAMAGED = "damaged"
     """Files are missing or changed."""
     AWAY = "away"
-    """Their disk is not mounted or can't be read."""
+    """The disk with the files is not mounted or can't be read."""
     DROPPING = "dropping"
+    """The files are being deleted from this folder."""
 
 
 class CopyJob(IntEnum):
-    """Why a folder has to get the files that it lacks: for `copies`, for a user's copy or move, or for `deliver_to`."""
+    """Why a download folder has to get the files that it lacks."""
 
     NONE = 0
     RULE = 1
+    """The task's `copies` asks for another copy."""
     USER = 2
+    """A user has asked for a copy or a move."""
     DELIVERY = 3
+    """The task's `deliver_to` names a node with this folder."""
 
 
 class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The files of one task in one download folder, which `Member.folder` identifies.
-
-    `paths`: those that differ from `Result.files`, by file number. `job`: stays set until the files have arrived once.
-    `replaces`: the folder that they leave then. `damage`: why the copy is damaged, away or in doubt. `error`: why its job or
-    its deletion has failed. `lost_files`: numbers of files that it has lost; if that happens twice to one of them, it is
-    `left_out` of `copies`. `delivered`: the files have arrived for the current `deliver_to`. `surplus`: the copy may be
-    dropped. `verify`: a user wants all its bytes checked. `arrived_at`: when its last job was done, and `changed_at`, in ms
-    since the epoch.
-    """
+    """The files of one task in one download folder."""
 
     folder: str
+    """The id of the download folder; see `Member.folder`."""
     state: CopyState = CopyState.STORED
     paths: dict[int, str] | None = None
+    """The paths that differ from those in `Result.files`, by file number (from 1)."""
     job: CopyJob = CopyJob.NONE
+    """Why the folder has to get the files. It stays set until they have arrived once."""
     replaces: str = ""
+    """For a move: the folder whose copy is deleted once this one is complete."""
     damage: str = ""
+    """Why the copy is damaged, away or in doubt."""
     error: str = ""
+    """Why the copy's job or its deletion has failed."""
     lost_files: tuple[int, ...] = ()
+    """The numbers of the files that this copy has lost, even if they were repaired since."""
     left_out: bool = False
+    """Whether the folder no longer counts for the task's `copies`, because it has lost the same file twice."""
     original: bool = False
     """Whether the files were downloaded into this folder."""
     delivered: bool = False
+    """Whether the files have arrived here for the current `deliver_to`."""
     surplus: bool = False
-    """Whether this is a temporary copy: it is deleted once enough other copies are proven to be intact.
-
-    A copy is temporary after a move or a delivery to another folder, or if a group runs in a folder that is not one of its
-    keepers.
-    """
+    """Whether the copy is no longer needed, and may be deleted."""
     verify: bool = False
+    """Whether a user wants all bytes of the copy checked."""
     arrived_at: int = 0
+    """When the copy's last job was done, in ms since the epoch."""
     changed_at: int = 0
+    """When this record last changed, in ms since the epoch."""
     kept: KeptFiles | None = None
-    """For a keeper of a group. These files don't make the copy damaged."""
+    """For a group: the user's files in this folder that differ from the download. They don't make the copy damaged."""
     is_requested: bool = False
-    """For a keeper of a group: a user has asked for the pending sync on or for this folder in particular."""
+    """For a group: whether a user has asked for the pending sync on or for this folder in particular."""
     awaits_successor: bool = False
-    """For a keeper of a group: its node was removed, and the user has chosen to wait for a new one of that name."""
+    """For a group: whether the folder's node was removed, and the user has chosen to wait for a new node of that name."""
 
     @property
     def is_download_only(self) -> bool:
@@ -276,100 +296,123 @@ class Seeding(IntEnum):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The last recorded progress of a download. `completed` in bytes. `pieces`: aria2's bitfield, empty if unknown."""
+    """The progress of a download as it was last recorded in the log."""
 
     completed: int
+    """The downloaded bytes."""
     pieces: bytes = b""
+    """The finished pieces as aria2's bitfield; empty if unknown."""
     completed_files: int = 0
-    """The files of a group that are in the download folder."""
+    """For a group: the number of files that are in the download folder."""
     failed_files: int = 0
-    """The files of a group that the attempt has given up."""
+    """For a group: the number of files that the attempt has given up."""
 
 
 MAX_BITFIELD_BYTES = 4096
-"""Limit of `Checkpoint.pieces`: enough for a file of 32 GiB, and for nearly all torrents."""
+"""The size limit of `Checkpoint.pieces`: enough for a file of 32 GiB, and for nearly all torrents."""
 
 MAX_FILES = 100
-"""Files listed in a result: a command must stay below 32 KB, and a torrent may have thousands."""
+"""The most files that a `Result` lists. A command must stay below 32 KB, and a torrent may have thousands of files."""
 
 MAX_FAILURES = 16
-"""Failures that are kept per task, to bound the size of the log and of snapshots."""
+"""The most failures that a task keeps, to bound the size of the log and of snapshots."""
 
 
 class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A task with its progress through the cluster.
-
-    `node`: node of the current attempt, or of the last one. `attempt` counts assignments and fences them: reports about
-    older attempts are refused. `failed_attempts`: failures since the last request for a retry, see
-    `retry.counts_as_attempt`; `failures` keeps only the latest.
-
-    `data_node`: node whose staging folder has the partial data. If an attempt runs on another node, that one fetches
-    the data first and then sends `HandoffDone`. `size` (bytes) and `validator` (ETag or Last-Modified): as last
-    reported by the origin, 0 and empty if unknown. `connections`: limit per origin, 0 for none. `queue_position`: see
-    `queue`, lowest first. `link_revision`: part of the signature of links to its files; raised to revoke them.
-
-    `copies`: where the files are or should be, the best copy first. `delivery_due`: they have yet to reach `deliver_to`.
-    `source`: the task whose file this one copies over the LAN instead of downloading it.
-    """
+    """One download in the replicated state: the user's request, its progress through the cluster, and its files."""
 
     id: str
     spec: TaskSpec
     seq: int
+    """The task's number in the order in which tasks were added."""
     state: TaskState = TaskState.PENDING
     node: str | None = None
+    """The id of the node of the current attempt, or of the last one."""
     data_node: str | None = None
+    """The node whose staging folder has the partial download.
+
+    If an attempt runs on another node, that node fetches the data first and then proposes `HandoffDone`.
+    """
     spare_nodes: tuple[str, ...] = ()
-    """Nodes that were offline when the task started over. They keep their partial data, which may be larger."""
+    """The nodes that were offline when the task started over. They keep their partial download, which may be larger."""
     attempt: int = 0
+    """The number of the latest assignment to a node. It is a fencing token: reports about older attempts are refused."""
     failed_attempts: int = 0
+    """The number of failures since a user last asked for a retry; see `retry.counts_as_attempt`."""
     queue_position: int = 0
+    """The task's place in the queue, the lowest first; see `state/queue.py`."""
     size: int = 0
+    """The size in bytes that the server last reported; 0 if unknown."""
     validator: str = ""
+    """The ETag or Last-Modified that the server last reported; empty if unknown."""
     linked_document: Document | None = None
-    """The torrent or Metalink that its link has led to. Later attempts use it, because the link may work only once."""
+    """The torrent or Metalink that the task's link has led to. Later attempts use it, because a link may work only once."""
     metadata: FileEntry | None = None
-    """Name and size of the first torrent that its link has led to. Unlike `linked_document`, it is never reset."""
+    """The name and size of the first torrent that the task's link has led to. Unlike `linked_document`, it is never reset."""
     connections: int = 0
+    """The task's limit of connections per server; 0 for none."""
     checkpoint: Checkpoint | None = None
     reason: str = ""
+    """A message that says why the task is in its state, such as why it runs on its node or has failed."""
     not_before: int = 0
+    """The earliest start of the next attempt in ms since the epoch, as the user or a retry delay has set it; 0 for at once."""
     failures: tuple[Failure, ...] = ()
+    """The latest failed attempts, at most `MAX_FAILURES`."""
     result: Result | None = None
     seeding: Seeding = Seeding.NONE
     uploaded: int = 0
-    """Bytes of a torrent that were uploaded, as last recorded. Status reports have the current number."""
+    """The uploaded bytes of a torrent, as last recorded. Status reports have the current number."""
     seeded_s: int = 0
-    """Seconds for which it has seeded, as last recorded."""
+    """The seconds for which a torrent has seeded, as last recorded."""
     link_revision: int = 0
+    """A number that is part of the signature of the task's share links. Raising it revokes them."""
     shared_until: int = 0
-    """When the last link to its files expires, in ms since the epoch."""
+    """When the last share link to the task's files expires, in ms since the epoch."""
     hidden: bool = False
-    """An aria2 client has cleared it from its list; see `Dismiss`."""
+    """Whether an aria2 client has cleared the task from its list; see the command `Dismiss`."""
     copies: tuple[Copy, ...] = ()
+    """The download folders in which the files are or should be, the best copy first."""
     delivery_due: bool = False
+    """Whether the files have yet to reach the nodes in `deliver_to`."""
     source: str = ""
+    """The id of the task whose file this one copies over the LAN instead of downloading it; empty for none."""
     request_hash: int = 0
-    """See `Submit`."""
+    """The hash of the request that has added the task, by which a repetition is recognized; see `Submit`."""
     handed_over: int = 0
-    """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
+    """The hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
     kept_manifests: tuple[str, ...] = ()
-    """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
+    """The manifests of files that a standalone node has finished, but that did not become the task's result.
+
+    These files stay, because that node's user knows them.
+    """
     outdated_attempt: int = 0
-    """The attempts up to this one began before the group's latest sync, so they can't complete it."""
+    """For a group: the last attempt that began before the latest sync. Attempts up to this one can't complete the task."""
     needed_space: tuple[tuple[str, int], ...] = ()
-    """The nodes that have given it back for lack of room, each with the bytes that it needs there."""
+    """The nodes that have given the task back for lack of disk space, each with the bytes that the task needs there."""
+    # Anybody can add or change a task while the cluster is open. The next five fields record what a stranger may have done, so
+    # that locking the cluster can pause a risky task. `ClusterState.is_unowned` combines the first two.
     is_anonymous: bool = False
-    """Somebody without a credential has added it or changed its spec, so a stranger may have chosen what it downloads."""
+    """Whether somebody without a credential has added the task or changed its spec, so that it may be a stranger's."""
     vouched_by: tuple[str, ...] = ()
-    """The nodes whose owners have added or changed it while the cluster was open. Empty for a plain link."""
+    """The ids of the nodes whose owners have added or changed the task while the cluster was open.
+
+    A stranger is the owner of any node that he adds, so the task counts as a stranger's once one of these nodes is removed. A
+    task that was added with one plain link records no node, because it can do no harm.
+    """
     is_relinked: bool = False
-    """It has got other links while the cluster was open."""
+    """Whether the task's links were replaced while the cluster was open, so that they may lead to a stranger's server."""
     is_rerouted: bool = False
-    """For a group: somebody who is neither an owner nor `admin` has once given it a route of its own, such as a proxy."""
+    """For a group: whether somebody who is neither an owner nor `admin` has ever given it a special route, such as a proxy.
+
+    Its files may then be forged, so the Hugging Face mirror and cache don't use them.
+    """
     is_reviewed: bool = False
-    """The locked cluster has checked it for a stranger's link, proxy or right to replace files. That happens only once."""
+    """Whether the locked cluster has checked the task for a stranger's link, proxy or right to replace files.
+
+    The check happens only once, unless the spec is changed in an open cluster again.
+    """
     sync_check: SyncCheck | None = None
-    """The last one that its `sync_schedule` has caused."""
+    """For a group with a `sync_schedule`: the result of the latest regular sync."""
     created_at: int
     updated_at: int
 
@@ -380,17 +423,17 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def last_sync_check(self) -> SyncCheck:
-        """Until the first check of a group, its listing counts as one."""
+        """The latest sync check of a group. Before the first one, the time of its listing counts as a successful check."""
         return self.sync_check or SyncCheck(at=self.listing.listed_at if self.listing else 0)
 
     @property
     def sync_problem(self) -> str:
-        """A message that says why its schedule can't keep the group up to date; empty if all is well."""
+        """A message that says why the regular syncs can't keep the group up to date; empty if all is well."""
         return self.sync_check.problem if self.sync_check else ""
 
     @property
     def is_mirrored(self) -> bool:
-        """See `GroupSpec.is_mirrored`."""
+        """Whether the task is a group that the Hugging Face mirror has added."""
         return self.spec.group is not None and self.spec.group.is_mirrored
 
     @property
@@ -405,10 +448,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def document(self) -> Document | None:
-        """The stored document that the task needs, if any."""
-        return (
-            self.torrent or self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
-        )
+        """The stored torrent or Metalink that the task still needs, if any."""
+        if document := self.torrent or self.spec.document:
+            return document
+        has_ended = self.state in FINAL or self.result is not None
+        return None if has_ended else self.linked_document
 
     @property
     def torrent(self) -> Document | None:
@@ -418,7 +462,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def info_hash(self) -> str:
-        """That of its torrent or magnet link, in hex; else empty."""
+        """The info hash of the task's torrent or magnet link in hex; empty for other tasks."""
         if document := self.spec.document or self.linked_document:
             return document.info_hash
         link = self.spec.urls[0] if self.spec.urls else ""
@@ -426,13 +470,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def result_bytes(self) -> int:
-        """The size of its result, without the file that `bt-save-metadata` has added to a torrent."""
+        """The size of the finished files, without the file that `bt-save-metadata` has added to a torrent."""
         total = self.result.total_bytes if self.result else 0
         return min(total, self.size) if self.metadata and self.torrent and self.size else total
 
     @property
     def is_dry_run(self) -> bool:
-        """True if it has completed without any file, because of `dry-run` or `bt-metadata-only`."""
+        """Whether the task has completed without any file, because of `dry-run` or `bt-metadata-only`."""
         return self.result is not None and not self.result.file_count
 
     @property
@@ -442,31 +486,41 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def progress_node(self) -> str | None:
-        """The node whose bytes count as the progress of the download, if any. A task that has failed or was canceled shows
-        how far it got, even if its data is deleted."""
-        return None if self.result else self.data_node or (self.node if self.state in FINAL else None)
+        """The node whose bytes count as the progress of the download, if any.
+
+        A task that has failed or was canceled shows how far it got, even if its data is deleted.
+        """
+        if self.result:
+            return None
+        if self.data_node:
+            return self.data_node
+        return self.node if self.state in FINAL else None
 
     def copy_in(self, folder: str) -> Copy | None:
+        """Return the task's copy in the download folder with this id, if there is one."""
         return next((copy for copy in self.copies if copy.folder == folder), None)
 
     def files_in(self, copy: Copy | None = None) -> tuple[FileEntry, ...]:
         """Return the files of `result` with the paths that they have in this copy; by default, in the best one."""
-        files, copy = self.result.files if self.result else (), copy or next(iter(self.copies), None)
+        files = self.result.files if self.result else ()
+        copy = copy or next(iter(self.copies), None)
         if copy is None or not (paths := copy.paths):
             return files
         return tuple(FileEntry(paths.get(number, file.path), file.length) for number, file in enumerate(files, 1))
 
 
 NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": (), "needed_space": ()}
-"""Fields of a task whose partial data is of no use any more."""
+"""The values to set in a `Task` whose partial download is of no use any more."""
 
 _PLAIN = re.compile(r"(?:https?|s?ftp)://[A-Za-z0-9.-]+/(?:[A-Za-z0-9_~.,+/-]*/)?([A-Za-z0-9_~.,+-]+)")
-"""Fast path: most links end with the file name."""
+"""Matches a simple link that ends with its file name. Most links do, so `name_of_url` need not parse them."""
 
 
 def name_of(task: Task) -> str:
-    """Return the display name: the downloaded file or folder, else that of the torrent, else the requested name, else
-    the name in the first link."""
+    """Return the name under which users see a task.
+
+    That is the downloaded file or folder, else the torrent's name, else the requested name, else the name in the first link.
+    """
     if files := task.files_in():
         depth = task.spec.dir.count("/") + 1 if task.spec.dir else 0
         return files[0].path.split("/")[: depth + 1][-1]

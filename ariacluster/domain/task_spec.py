@@ -12,33 +12,37 @@ from ariacluster.domain.listing import StoredListing
 from ariacluster.units import DAY, MINUTE
 
 MAX_DOCUMENT = 15 * 1024 * 1024
-"""Bytes. The largest torrents have a few MB, and aria2 refuses larger Metalinks ("Maximum length exceeded")."""
+"""The size limit in bytes for a torrent or Metalink file.
+
+The largest torrents have a few MB, and aria2 refuses larger Metalinks ("Maximum length exceeded").
+"""
 
 MAX_TEXT = MAX_DOCUMENT // 3 * 4
-"""Characters of the largest document in base64 (RFC 4648, section 4)."""
+"""The length in characters of the largest torrent or Metalink in base64 (RFC 4648, section 4)."""
 
 MAX_NAME_CHARS = 255
 
 
 class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A torrent or Metalink that the nodes store.
-
-    `kind`: `torrent` or `metalink`. `digest`: SHA-256 in hex, by which nodes fetch it. `size`: bytes of the selected
-    files, 0 if unknown. `info_hash`: of a torrent, in hex. `has_secrets`: its links contain passkeys, tokens or passwords.
-    `mirrors`: the first links without secrets, if the task is one file of a Metalink; only to show them.
-    """
+    """A reference to a torrent or Metalink file that the nodes store. The content itself is not in the log."""
 
     kind: str
+    """`torrent` or `metalink`."""
     digest: str
+    """The SHA-256 of the document in hex, by which nodes fetch it from each other."""
     name: str
     size: int = 0
+    """The bytes of the selected files that the document describes; 0 if unknown."""
     info_hash: str = ""
+    """For a torrent: its info hash in hex."""
     has_secrets: bool = False
+    """Whether the links in the document contain passkeys, tokens or passwords."""
     mirrors: tuple[str, ...] = ()
+    """If the task is one file of a Metalink: its first links, without secrets. They are only for display."""
 
     @property
     def link(self) -> str:
-        """URL that represents the document in `TaskSpec.urls`."""
+        """The URL that stands for the document in `TaskSpec.urls`: a magnet link or `urn:sha256:DIGEST`."""
         if self.info_hash:
             return f"magnet:?xt=urn:btih:{self.info_hash}&dn={quote(self.name, safe='')}"
         return f"urn:sha256:{self.digest}"
@@ -50,6 +54,8 @@ def digest_of(data: bytes) -> str:
 
 
 class Priority(IntEnum):
+    """The priority of a task in the queue. A higher value starts first."""
+
     LOW = 0
     NORMAL = 1
     HIGH = 2
@@ -57,26 +63,29 @@ class Priority(IntEnum):
 
 
 PRIORITIES = tuple(priority.name.lower() for priority in Priority)
-"""The names in the API, lowest first."""
+"""The names of the priorities in the API, the lowest first."""
 
 DEFAULT_PRIORITY = Priority.NORMAL.name.lower()
 
 Copies = int | Literal["all"]
-"""Number of nodes that keep the files of a task."""
+"""The number of nodes that keep the files of a task."""
 
 
 HERE = "here"
-"""In requests, `deliver_to` may be this word. Tasks store the id of the node instead."""
+"""The value of `deliver_to` that means the node that gets the request. Tasks store the id of that node instead."""
 
 
 class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A task's paths as an aria2 client has spelled them; only for answers. `root`: its name for the download folder. `dir` and
-    `out`: its options, empty if they are not set or outdated. `folder`: where `dir` is, relative to the download folder."""
+    """A task's paths as an aria2 client has spelled them. They are kept only so that answers use the same spelling."""
 
     root: str
+    """The path by which the client knows the download folder."""
     dir: str = ""
+    """The client's option `dir`; empty if it is not set or outdated."""
     folder: str = ""
+    """The folder that `dir` means, relative to the download folder."""
     out: str = ""
+    """The client's option `out`; empty if it is not set or outdated."""
 
 
 class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -87,40 +96,45 @@ class Selection(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """Where a group has its files from. `source`: the kind of server, such as `index` or `huggingface`; empty for a list of
-    links. `include`, `exclude`: see `path_patterns`; a model may also include a tag such as `:Q4_K_M`.
-    `revision`: the commit of its latest listing, if the source has one."""
+    """The source of a group (one task with many files, such as a folder or model), and which of its files are wanted."""
 
     source: str = ""
+    """The kind of server, such as `index` or `huggingface`; empty for a list of links."""
     include: tuple[str, ...] = ()
+    """Patterns for the wanted paths (see `path_patterns`); empty for all. A model may also have a tag such as `:Q4_K_M`."""
     exclude: tuple[str, ...] = ()
+    """Patterns for the paths that are left out."""
     earlier: tuple[Selection, ...] = ()
     """The patterns of earlier requests, if they select further files and can't be merged with `include` and `exclude`."""
     revision: str = ""
+    """The commit of the latest listing, if the source has commits."""
     listing: StoredListing = StoredListing()
     tree: str = ""
-    """For a model: the digest of a page with all files of `revision`, selected or not. The mirror answers from it without the
-    internet. Empty if the link names only a part of the repository, or if its files need several pages."""
+    """For a model: the digest of a stored page that lists all files of `revision`, selected or not.
+
+    The mirror answers from that page without the internet. Empty if the link names only a part of the repository, or if its
+    files need several pages.
+    """
     is_mirrored: bool = False
-    """The mirror has added the group. It has the files of one commit that programs have asked for."""
+    """Whether the Hugging Face mirror has added the group. It then has the files of one commit that programs asked for."""
     refs: tuple[str, ...] = ()
     """For a mirrored group: the branches and tags under which programs have asked for its commit."""
     gone: tuple[int, ...] = ()
     """The numbers of the files that stay in the folder, although `revision` no longer has them."""
     is_mixed: bool = False
-    """Even without those, its files are not all those of `revision`."""
+    """Whether the group's files differ from those of `revision`, even apart from the ones in `gone`."""
 
 
 MIN_SYNC_INTERVAL_S = MINUTE
-"""Each check lists the whole folder at its server, and looks at its files on every keeper."""
+"""The shortest interval of regular syncs. Each lists the whole folder at its server, and checks the files on every keeper."""
 
 MAX_SYNC_INTERVAL_S = 366 * DAY
 
 FIRST_SYNC_RETRY_S = 5 * MINUTE
-"""The time until a failed check is repeated. It doubles with each failure, up to the interval."""
+"""The time until a failed sync check is repeated. It doubles with each failure, up to the interval."""
 
 MAX_DOUBLINGS = 20
-"""With so many, the time is longer than any interval."""
+"""How often `FIRST_SYNC_RETRY_S` is doubled at most. By then, the delay is longer than any sync interval."""
 
 
 class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -128,24 +142,24 @@ class SyncSchedule(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     interval_s: int
     replaces: bool = False
-    """Changed files are downloaded again."""
+    """Whether the syncs download changed files again."""
 
 
 class SyncCheck(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The result of comparing a group with its source, at the time that its schedule asks for."""
 
     at: int
-    """In ms since the epoch."""
+    """The time of the check, in ms since the epoch."""
     problem: str = ""
     """A message that says why the group is not up to date."""
     failures: int = 0
     """The number of checks in a row that have failed."""
     must_repeat: bool = False
-    """It has found a problem, which a user may have solved since."""
+    """Whether the next check is due at once, because a user may have solved the problem that this one has found."""
 
 
 def sync_delay_ms(schedule: SyncSchedule, check: SyncCheck) -> int:
-    """Return the time between this check and the next one."""
+    """Return the time between this check and the next one: the interval, or less after a failure."""
     if check.must_repeat:
         return 0
     seconds = max(MIN_SYNC_INTERVAL_S, min(schedule.interval_s, MAX_SYNC_INTERVAL_S))
@@ -155,24 +169,22 @@ def sync_delay_ms(schedule: SyncSchedule, check: SyncCheck) -> int:
 
 
 class Listed(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A file as a listing describes it. `size` in bytes, None if unknown. `version`: a date or ETag that changes
-    with the file, empty if there is none."""
+    """The size and version of one file, as the listing of its group has them."""
 
     size: int | None = None
+    """The size in bytes; None if unknown."""
     version: str = ""
+    """A date or ETag that changes with the file; empty if there is none."""
 
 
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """The user's request, validated by `task_validation`.
-
-    Paths are relative to the node's download folder. `max_attempts` 0: as in `ClusterSettings`. `not_before`: ms since
-    the epoch, 0 for at once. `deliver_to`, `copies`: see `copy_placement`. `document`: an upload; `urls`
-    then has only its `link`.
-    """
+    """The user's request for a download, as `task_validation` has checked it. `TaskCreate` explains the common fields."""
 
     urls: tuple[str, ...]
+    """The mirrors of one file. For an uploaded document, the only entry is `Document.link`."""
     out: str | None = None
     dir: str = ""
+    """The folder for the files, relative to the node's download folder."""
     options: dict[str, str] = {}
     headers: tuple[str, ...] = ()
     checksum: str | None = None
@@ -181,20 +193,30 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     prefer_tags: dict[str, str] = {}
     node: str | None = None
     max_attempts: int = 0
+    """The limit of attempts; 0 to use the one in `ClusterSettings`."""
     not_before: int = 0
+    """The earliest start in ms since the epoch; 0 for at once."""
     document: Document | None = None
+    """The torrent or Metalink that was uploaded instead of a link."""
     deliver_to: str | None = None
+    """The nodes on which the finished files must end up: a node, `KEY=VALUE` or `all`. See `copy_placement`."""
     copies: Copies | None = None
+    """The number of nodes that keep the finished files. See `copy_placement`."""
     from_rpc: bool = False
     """True if an aria2 client has added the task."""
     client_paths: ClientPaths | None = None
     group: GroupSpec | None = None
-    """Makes the task a group: one download with many files. `urls` is then the link of the folder, or empty for a named list,
-    and `out` is the folder's name in `dir`."""
+    """The source and selection of files if the task is a group: one download with many files.
+
+    `urls` is then the link of the folder, or empty for a named list, and `out` is the folder's name in `dir`.
+    """
     listed: Listed | None = None
-    """Set in the request for one file of a group, which is saved as it is. No task has it."""
+    """The listed size and version, if this spec requests one file of a group.
+
+    Such a file is saved as it is, even if it is a torrent. No stored task has the field.
+    """
     sync_schedule: SyncSchedule | None = None
-    """Only for a group with a link."""
+    """The regular syncs that the user has asked for. Only a group with a link can have them."""
 
     @property
     def path(self) -> str:

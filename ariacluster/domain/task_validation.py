@@ -33,7 +33,7 @@ SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
 MAX_URLS = 64
 MAX_URL_CHARS = 8_192
 MAX_RAW_CHARS = 128 * 1024
-"""Limit for the links of a task, or for an option, before they are cleaned up. That blocks the event loop."""
+"""The most characters of a task's links, or of an option, before they are cleaned up. Cleaning blocks the event loop."""
 
 MAX_PATH_CHARS = 1_024
 MAX_TAGS = 32
@@ -47,7 +47,7 @@ MAX_OPTION_CHARS = 12_288
 MAX_COPIES = 999
 MAX_ATTEMPTS = 100
 MAX_AHEAD_MS = 10 * 366 * 86_400_000
-"""Ten years. A later start is probably a mistake, such as nanoseconds instead of milliseconds."""
+"""How far ahead `not_before` may be: ten years. A later start is probably a mistake, such as ns instead of ms."""
 
 LAST_MS = 4_102_444_800_000
 """The year 2100, used as the current time if the caller has no clock."""
@@ -60,7 +60,7 @@ DOCUMENTS = (".torrent", *METALINKS)
 _HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
 _PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?::(?:[1-9][0-9]{0,3}|[1-5][0-9]{4}))?(?:[/?#][!-~]*)?")
-"""Fast path: most links match this and need no further checks."""
+"""Matches a simple, valid link. Most links do, and need no further checks."""
 
 _TASK_ID = re.compile(r"[0-9a-f]{16}")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
@@ -88,10 +88,10 @@ def validate_task(
     now: int = 0,
     listed: Listed | None = None,
 ) -> TaskSpec:
-    """Return the validated task, or raise `InvalidInput`. `options` may contain `out`, `dir` and `tags`.
+    """Return the validated task, or raise `InvalidInput`.
 
-    `not_before`: ms since the epoch, 0 for at once. `max_attempts` None: use the cluster setting. `now`: current time (ms),
-    0 if unknown.
+    `options` may also contain `out`, `dir` and `tags`. `max_attempts` is None to use the cluster's setting. `not_before` and
+    `now` are in ms since the epoch; 0 means "at once" for the first, and "unknown" for the second.
     """
     given = dict(options or {})
     if given.get("parameterized-uri") in ("true", True) and sum(map(len, urls)) <= MAX_RAW_CHARS:
@@ -143,8 +143,10 @@ def validate_task(
 def validate_links(
     urls: Sequence[str], headers: Sequence[str] | None, spec: TaskSpec | None = None
 ) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
-    """Return the validated new links and headers of an existing task, or raise `InvalidInput`. `headers` None: keep the
-    current ones. `spec`: the task, to check that the links match its other fields."""
+    """Return the validated new links and headers of an existing task, or raise `InvalidInput`.
+
+    `headers` is None to keep the current ones. With the task's `spec`, the links are also checked against its other fields.
+    """
     links = _urls(_cleaned(urls))
     fields = None if headers is None else _headers(headers)
     if spec is not None and spec.checksum is not None:
@@ -155,8 +157,11 @@ def validate_links(
 
 
 def check_before_download(task_id: str, spec: TaskSpec) -> None:
-    """Raise `InvalidInput` if a node must not download this task. It comes from the log, a snapshot or another cluster,
-    where it may not have been validated. `spec`: with decrypted secrets."""
+    """Raise `InvalidInput` if a node must not download this task.
+
+    The task comes from the log, a snapshot or another cluster, where it may not have been validated. The secrets in `spec` must
+    be decrypted.
+    """
     if not _TASK_ID.fullmatch(task_id):
         raise InvalidInput("input.task_id", field="id")
     if spec.document is None:
@@ -195,7 +200,7 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
 
 def _cleaned(urls: Sequence[str]) -> list[str]:
     if len(urls) > MAX_URLS or sum(map(len, urls)) > MAX_RAW_CHARS:
-        _urls(urls)  # raises the more helpful error, if there is one
+        _urls(urls)  # This raises a more helpful error, if there is one.
         raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
     return [_fit_magnet(to_content_link(clean_link(url))) for url in urls]
 
@@ -220,7 +225,7 @@ def check_link(url: str, *, max_chars: int = MAX_URL_CHARS) -> None:
 
 
 def _url(url: str, field: str, max_chars: int = MAX_URL_CHARS) -> str:
-    """Return the scheme. Raise `InvalidInput` if aria2 cannot download the URL."""
+    """Validate a link and return its scheme. Raises `InvalidInput` if aria2 cannot download it."""
     if len(url) > max_chars:
         raise InvalidInput("input.long_url", n=len(url), most=max_chars, field=field)
     if plain := _PLAIN.fullmatch(url):
@@ -237,14 +242,21 @@ def _url(url: str, field: str, max_chars: int = MAX_URL_CHARS) -> str:
             if any(lower(topic).startswith("urn:btmh:") for topic in fields(parts.query, "xt")):
                 raise InvalidInput("input.torrent_version", field=field)
             raise InvalidInput("input.info_hash", field=field)
-    elif not parts.host or set(unicodedata.normalize("NFKC", parts.host)) & set("/?#@:") - set(parts.host):
+    elif not parts.host or _hides_delimiter(parts.host):
         raise InvalidInput("input.server_name", field=field)
     elif parts.login is not None and (parts.login[:1] in ("", ":") or set(parts.login) & set("[]")):
         raise InvalidInput("input.login", field=field)
     return parts.scheme
 
 
+def _hides_delimiter(host: str) -> bool:
+    """Return whether Unicode normalization would put a delimiter of URLs into a host name, as `℀` becomes `a/c`."""
+    delimiters = set(unicodedata.normalize("NFKC", host)) & set("/?#@:")
+    return bool(delimiters - set(host))
+
+
 def _scheme_error(url: str, scheme: str, field: str) -> InvalidInput:
+    """Return the error for a link without a supported scheme, with a hint if it looks like a folder or model."""
     if scheme == "s3" or is_hub_link(url):
         return InvalidInput("input.folder_link", field=field)
     if is_bare_name(url):
@@ -260,7 +272,7 @@ def _text(value: Any, field: str) -> str:
 
 
 def _name(out: str, field: str) -> str:
-    """Validate a file name."""
+    """Return `out` if it is a valid file name without folders. Raises `InvalidInput`."""
     if not out or out in (".", "..") or "/" in out or "\\" in out or not is_printable(out) or is_absolute(out):
         raise InvalidInput("input.file_name", field=field)
     if len(out.encode()) > MAX_NAME_BYTES:
@@ -283,7 +295,7 @@ def validate_folder(path: str, field: str) -> str:
         raise InvalidInput("input.folder_outside", field=field)
     if any(len(part.encode()) > MAX_NAME_BYTES or part.startswith(STAGING) for part in pure.parts):
         raise InvalidInput("input.folder_name", field=field)
-    split_path("/".join((*pure.parts, "x" * MAX_NAME_BYTES)), field)  # any file name must fit into it
+    split_path("/".join((*pure.parts, "x" * MAX_NAME_BYTES)), field)  # The longest file name must still fit.
     return "/".join(pure.parts)
 
 
@@ -299,7 +311,7 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
             value = "true" if value else "false"
         if not isinstance(value, str | int | float):
             raise InvalidInput("input.option_type", field=field)
-        if isinstance(value, int) and value.bit_length() > 64:  # before str(), which refuses to write huge ones
+        if isinstance(value, int) and value.bit_length() > 64:  # `str` would raise for a huge number.
             raise InvalidInput("input.large_number", field=field)
         text = str(value)
         if len(text) > MAX_OPTION_CHARS or _CONTROL.search(text.replace("\n", "") if key == "index-out" else text):
@@ -346,7 +358,7 @@ def is_one_file(spec: TaskSpec) -> bool:
 
 
 def has_document_link(spec: TaskSpec) -> bool:
-    """Return whether a link of the task stands for other files. In a folder, a torrent is a file like any other."""
+    """Return whether the task has a link to a torrent or Metalink. In a group, a torrent is a file like any other."""
     return spec.listed is None and any(map(is_document, spec.urls))
 
 
@@ -362,7 +374,7 @@ def is_document(url: str) -> bool:
 
 
 def is_followed(url: str, options: Mapping[str, Any]) -> bool:
-    """Return whether the URL is a document, and a task with these options wants its content instead of that file."""
+    """Return whether the URL is a torrent or Metalink whose files the task downloads, instead of the document itself."""
     link = split(url)
     kind = "torrent" if lower(link.path).endswith(".torrent") else "metalink"
     return link.scheme in ("magnet", "urn") or (is_document(url) and options.get(f"follow-{kind}") != "false")
@@ -376,7 +388,7 @@ def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any], li
     if DIGESTS.get("sha-1" if is_blob else kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
     if not listed and any(is_followed(url, options) for url in urls):
-        # aria2 would compare it with the document, not with the downloaded files.
+        # aria2 would compare the checksum with the torrent or Metalink, not with the downloaded files.
         raise InvalidInput("input.own_checksums", field="checksum")
     return f"{kind}={digest}"
 

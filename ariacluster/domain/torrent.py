@@ -17,25 +17,33 @@ from ariacluster.messages import message
 Value: TypeAlias = "int | bytes | list[Value] | dict[bytes, Value] | None"
 
 MAX_DEPTH = 48
-"""Nesting of lists and dictionaries; a torrent needs five levels, and a hybrid one more for each folder in a path."""
+"""The deepest nesting of lists and dictionaries.
+
+A torrent needs five levels, and a hybrid one more for each folder in a path.
+"""
 
 MAX_VALUES = 500_000
-"""Values in one document: a hundred thousand files need four each. More would need many times the document's size in
-memory."""
+"""The most bencoded values in one torrent; each of 100,000 files needs four.
+
+More would need many times the document's size in memory.
+"""
 
 MAX_DIGITS = 19
-"""Digits of a number; enough for 63 bits."""
+"""The most digits of a bencoded number: enough for 63 bits."""
 
 SHA1_BYTES = 20
 
 MAX_PATH_CHARS = 4_096
-"""Limit for the name and for each path: PATH_MAX."""
+"""The longest name of a torrent, and the longest path in it (PATH_MAX)."""
 
 MAX_PIECE_BYTES = 2**31 - 1
-"""aria2 keeps only 32 bits of the length. It would take 2**32 + 1 for pieces of one byte, and needs 12 bytes for each piece."""
+"""The longest piece that a torrent may have, because aria2 keeps only 32 bits of the length.
+
+aria2 would take 2**32 + 1 for pieces of one byte, and needs 12 bytes of memory for each piece.
+"""
 
 MAX_FOLDERS = 50_000
-"""aria2 creates all folders at once, and does nothing else meanwhile."""
+"""The most folders in a torrent. aria2 creates all of them at once, and does nothing else meanwhile."""
 
 MAX_EXPANDED_CHARS = 128_000_000
 """Limit for the paths and links that aria2 makes of a torrent: enough for 100,000 files with five web seeds."""
@@ -44,10 +52,13 @@ _STRING_BYTES = 64
 """Memory that aria2 needs for a path or link besides its text."""
 
 MAX_TRACKERS = 100
-"""Tiers of trackers that are read; aria2 reads them all, but nobody looks at more."""
+"""The most tiers of trackers that are read here. aria2 reads them all, but no user looks at more."""
 
 _PEERS = b"x.pe"
-"""No standard key holds the peers of a magnet link, so this one has the name of the link's field (BEP 9)."""
+"""The key under which a torrent stores the peers of its magnet link.
+
+There is no standard key, so it has the name of the link's field (BEP 9).
+"""
 
 _FLOAT = re.compile(rb"i[0-9]+\.[0-9E+-]+e")
 
@@ -57,35 +68,40 @@ _BINARY = re.compile(r"[\x00-\x07\x0b\x0e-\x1f\x7f]")
 """The control characters that aria2 escapes. It refuses the others: backspace, tab, form feed and line breaks."""
 
 _PADDING_PATH = re.compile(r"^\.(?:pad|____padding_file)/[0-9]+$|(?:^|/)_____padding_file_")
-"""The padding of libtorrent and BitComet, which may lack the attribute of BEP 47."""
+"""Matches the paths of the padding files of libtorrent and BitComet, which may lack the attribute of BEP 47."""
 
 
 class TorrentFile(NamedTuple):
-    """A file of a torrent: path relative to the torrent's folder, length in bytes. `padding`: it only aligns the next
-    file (BEP 47) and is not wanted. `renamed`: aria2 would choose another path."""
+    """One file of a torrent."""
 
     path: str
+    """The path relative to the torrent's folder."""
     length: int
     padding: bool = False
+    """Whether the file only aligns the next one with a piece (BEP 47), and is not wanted."""
     renamed: bool = False
+    """Whether `path` differs from the one that aria2 would choose."""
 
 
 class Torrent(NamedTuple):
-    """Contents of a torrent. `info_hash`: 40 hex digits. `size`: bytes of all files without padding. `single`: it is
-    one file called `name`; otherwise the files are in a folder of that name."""
+    """The contents of a torrent file."""
 
     name: str
     info_hash: str
+    """The info hash as 40 hex digits."""
     size: int
+    """The bytes of all files, without padding."""
     files: tuple[TorrentFile, ...]
     single: bool
+    """Whether the torrent is one file called `name`. Otherwise, its files are in a folder of that name."""
     piece_length: int
     created: int = 0
     comment: str = ""
     trackers: tuple[tuple[str, ...], ...] = ()
+    """The URLs of the trackers, in tiers (BEP 12)."""
     web_seeds: tuple[str, ...] = ()
     peers: tuple[str, ...] | None = None
-    """Those that its magnet link names, as `host:port`. None if it was not made from a magnet link."""
+    """The peers that the torrent's magnet link names, as `host:port`; None if it was not made from a magnet link."""
 
 
 def read_torrent(data: bytes) -> Torrent:
@@ -107,7 +123,8 @@ def read_torrent(data: bytes) -> Torrent:
     piece_length, pieces = info.get(b"piece length"), info.get(b"pieces")
     if not isinstance(piece_length, int) or not 0 < piece_length <= MAX_PIECE_BYTES:
         raise _invalid("torrent.piece_length")
-    if not isinstance(pieces, bytes) or len(pieces) != -(-size // piece_length) * SHA1_BYTES:
+    piece_count = (size + piece_length - 1) // piece_length
+    if not isinstance(pieces, bytes) or len(pieces) != piece_count * SHA1_BYTES:
         raise _invalid("torrent.pieces")
     created, comment = top.get(b"creation date"), top.get(b"comment")
     return Torrent(
@@ -126,14 +143,18 @@ def read_torrent(data: bytes) -> Torrent:
 
 
 def _expanded_chars(name: str, files: tuple[TorrentFile, ...], web_seeds: tuple[str, ...]) -> int:
-    """Return the size of all full paths and links. Each file repeats the name and every web seed, so it grows quadratically."""
+    """Return the memory that aria2 needs for the full paths and links of a torrent's files.
+
+    Each file repeats the torrent's name and every web seed, so the result can be quadratic in the size of the torrent.
+    """
     paths = sum(_STRING_BYTES + len(name) + len(file.path) for file in files)
     return paths * (1 + len(web_seeds)) + len(files) * sum(map(len, web_seeds))
 
 
 def _keep_apart(files: tuple[TorrentFile, ...]) -> tuple[TorrentFile, ...]:
-    """Number the files whose path belongs to a folder or an earlier file. Only padding files may share one."""
-    folders: dict[tuple[int, str], int] = {}  # their numbers, by the number of the parent and the name
+    """Add a number to each file whose path is taken by a folder or an earlier file. Only padding files may share a path."""
+    # Each folder gets a number, and is looked up by its parent's number and its own name.
+    folders: dict[tuple[int, str], int] = {}
     parents: dict[str, int] = {}
     for folder in {file.path.rpartition("/")[0] for file in files}:
         parent = -1
@@ -142,8 +163,9 @@ def _keep_apart(files: tuple[TorrentFile, ...]) -> tuple[TorrentFile, ...]:
         parents[folder] = parent
         if len(folders) > MAX_FOLDERS:
             raise _invalid(message("torrent.many_folders", most=MAX_FOLDERS))
+    # This has every name that is taken, and tells whether a padding file has taken it.
     is_padding = dict.fromkeys(folders, False)
-    numbers = count(1)  # one series for all names, so that no number is tried twice
+    numbers = count(1)  # All names share one series, so that no number is tried twice.
 
     def claim(file: TorrentFile) -> TorrentFile:
         folder, slash, wanted = file.path.rpartition("/")
@@ -170,7 +192,10 @@ def _trackers(top: dict[bytes, Value]) -> tuple[tuple[str, ...], ...]:
 
 
 def with_links(data: bytes, change: Callable[[str], str], first_tracker: str = "") -> bytes:
-    """Return the torrent with other links to trackers and web seeds. Its info hash stays the same. Raises `InvalidInput`."""
+    """Return the torrent with `change` applied to each link to a tracker or web seed. Its info hash stays the same.
+
+    `first_tracker` is added as a new first tier. Raises `InvalidInput`.
+    """
 
     def changed(value: Value) -> bytes:
         if isinstance(value, list):
@@ -217,7 +242,7 @@ def add_web_seeds(data: bytes, urls: list[str]) -> bytes:
 
 
 def _encode_dictionary(values: dict[bytes, bytes]) -> bytes:
-    """Join values that are already encoded."""
+    """Return a bencoded dictionary of values that are already bencoded."""
     return b"d%be" % b"".join(_encode_string(key) + value for key, value in sorted(values.items()))
 
 
@@ -230,6 +255,7 @@ def _encode_string(text: bytes) -> bytes:
 
 
 def _files(info: dict[bytes, Value], name: str, *, renamed: bool) -> tuple[tuple[TorrentFile, ...], bool]:
+    """Return the files in a torrent's `info`, and whether it is a single-file torrent."""
     listed = info.get(b"files")
     if listed is None:
         return (TorrentFile(name, _length(info.get(b"length")), renamed=renamed),), True
@@ -257,10 +283,10 @@ def _length(value: Value) -> int:
 
 
 def _path(values: list[Value], field: str) -> tuple[str, bool]:
-    """Return a path that stays in its folder, and whether it differs from aria2's.
+    """Join the parts of a torrent's path into one that stays in its folder, and tell whether that differs from aria2's.
 
-    As in aria2, a slash in a part separates folders, and empty parts are ignored. As in libtorrent, a control character
-    becomes `_`. Paths that aria2 refuses can't be repaired, because they are part of the info hash.
+    As in aria2, a slash in a part separates folders, and empty parts are ignored. As in libtorrent, a control character becomes
+    `_`. Paths that aria2 refuses can't be repaired, because they are part of the info hash.
     """
     parts = [_decode(value) for value in values if isinstance(value, bytes)]
     path = "/".join(parts)
@@ -268,7 +294,7 @@ def _path(values: list[Value], field: str) -> tuple[str, bool]:
         raise _invalid(message("torrent.long_path", field=field, most=MAX_PATH_CHARS))
     in_aria2 = "/".join(quote(part, safe="") if _BINARY.search(part) else part for part in parts)
     names = in_aria2.split("/")
-    is_absolute = field == "torrent.field_name" and not names[0]  # other paths follow the name
+    is_absolute = field == "torrent.field_name" and not names[0]  # Other paths are appended to the name.
     if len(parts) < len(values) or is_absolute or not names[-1] or "." in names or ".." in names:
         raise _invalid(message("torrent.outside", field=field, path=repr(path[:200])))
     if _CONTROL.search(in_aria2):
@@ -278,7 +304,7 @@ def _path(values: list[Value], field: str) -> tuple[str, bool]:
 
 
 def _decode(part: bytes) -> str:
-    """Escape a name in another encoding than UTF-8, as aria2 does. That keeps such names apart."""
+    """Decode a name as UTF-8. A name in another encoding is percent-encoded as in aria2, which keeps such names apart."""
     try:
         return part.decode()
     except UnicodeDecodeError:
@@ -290,18 +316,20 @@ def _invalid(reason: str) -> InvalidInput:
 
 
 class Bencode:
-    """Parser of one bencoded document. `spans`: where the value of each top-level key is, because the info hash
-    is computed from the original bytes."""
+    """The parser of one bencoded document (BEP 3)."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
         self._left = MAX_VALUES
         self.spans: dict[bytes, slice] = {}
+        """The position of the value of each top-level key. The info hash must be computed from the original bytes."""
 
     def read(self) -> Value:
-        """Return the document. Data after its end is ignored, as in aria2: editors and web servers append line
-        breaks."""
+        """Parse and return the document. Raises `InvalidInput`.
+
+        Data after its end is ignored, as in aria2, because editors and web servers append line breaks.
+        """
         return self._value(0)
 
     def _value(self, depth: int) -> Value:
@@ -330,7 +358,7 @@ class Bencode:
         found: dict[bytes, Value] = {}
         while not self._skip_end():
             key = self._string()
-            if key in found and (depth or key == b"info"):  # inside `info`, it would crash aria2
+            if key in found and (depth or key == b"info"):  # Inside `info`, a duplicate key would crash aria2.
                 raise self._damaged("torrent.duplicate_key")
             begin = self._at
             found[key] = self._value(depth + 1)
@@ -339,6 +367,7 @@ class Bencode:
         return found
 
     def _skip_end(self) -> bool:
+        """Return whether a list or dictionary ends here, and if so, move past its `e`."""
         if self._data[self._at : self._at + 1] != b"e":
             return False
         self._at += 1

@@ -16,7 +16,7 @@ from typing import NamedTuple
 PORTS = {"http": 80, "https": 443, "ftp": 21, "sftp": 22}
 
 MAX_FIELDS = 500
-"""Query fields that are parsed; a magnet link has a few dozen."""
+"""The most fields of a query that are parsed. A magnet link has a few dozen."""
 
 _PARTS = re.compile(r"(?:([A-Za-z][A-Za-z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?(?:#.*)?", re.DOTALL)
 _SERVER = re.compile(r"(\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._~%-]+)?\]|[^:\[\]]*)(?::0*([0-9]{1,5}))?")
@@ -27,23 +27,26 @@ _TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0
 
 
 class Url(NamedTuple):
-    """Parts of a URL. Scheme and host are in lower case, IPv6 addresses in brackets.
-
-    `host`: empty if it is missing, or if host or port are invalid. `port`: the scheme's default if the URL has none, 0
-    if there is no default. `login`: user and password as written, None if missing.
-    """
+    """The parts of a URL."""
 
     scheme: str
+    """The scheme in lower case."""
     login: str | None
+    """The user and password as written; None if the URL has none."""
     host: str
+    """The host in lower case, with an IPv6 address in brackets.
+
+    It is empty if it is missing, or if host or port are invalid.
+    """
     port: int
+    """The port; without one in the URL, the scheme's default, or 0 if it has none."""
     path: str
     query: str
 
 
 @lru_cache(maxsize=512)  # a link is parsed a dozen times between its assignment and its completion
 def split(text: str) -> Url:
-    """Split any text as a URL."""
+    """Split any text into the parts of a URL. This never fails: missing parts are empty."""
     found = _PARTS.fullmatch(text)
     assert found is not None, "the pattern matches any text"
     scheme, authority, path, query = (part or "" for part in found.groups())

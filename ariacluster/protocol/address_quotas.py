@@ -1,4 +1,6 @@
-"""Shares of a listener's resources, so that one client cannot take them all. No client is exempt.
+"""Count the use of a resource per IP address, so that one client cannot take all of it. No client is exempt.
+
+The node sets its limits in `api/client_limits.py`, and the web app in its `quotas.py`.
 
 The address is that of the connection: the clients of a reverse proxy, and the programs of one machine, count as one.
 """
@@ -17,12 +19,18 @@ from ariacluster.domain.errors import Overloaded
 T = TypeVar("T")
 
 NETWORK_SHARES = 1.5
-"""Shares for all addresses of an IPv6 network. They may belong to one machine, or to all machines of a LAN."""
+"""The limit for all addresses of an IPv6 network together, as a multiple of the limit for one address.
+
+The addresses may belong to one machine, or to all machines of a LAN.
+"""
 
 
 @lru_cache(maxsize=1024)
 def client_of(address: str | None) -> str:
-    """Return the IPv4 address or, because a machine can take as many addresses as it likes, the IPv6 network."""
+    """Return the key under which an address counts as one client: an IPv4 address itself, or an IPv6 address's /64 network.
+
+    A machine can take as many IPv6 addresses as it likes. The result is empty for an invalid address.
+    """
     try:
         found = ipaddress.ip_address((address or "").partition("%")[0])
     except ValueError:
@@ -33,14 +41,20 @@ def client_of(address: str | None) -> str:
 
 
 def oldest_of_greediest(addresses: Mapping[T, str]) -> T:
-    """Return what to drop when there is no room: the first item of the address that has most, in the network that has most."""
+    """Return the item to drop when there is no room: the oldest one of the client that has the most.
+
+    `addresses` maps the items, oldest first, to their IP addresses. Within an IPv6 network, the address with the most loses.
+    """
     [(client, _)] = Counter(map(client_of, addresses.values())).most_common(1)
-    [(greediest, _)] = Counter(one for one in addresses.values() if client_of(one) == client).most_common(1)
+    [(greediest, _)] = Counter(address for address in addresses.values() if client_of(address) == client).most_common(1)
     return next(item for item, address in addresses.items() if address == greediest)
 
 
 class Quota:
-    """Amounts in use, by address. `share`: limit for one address; `total`: for all together, 0 for none."""
+    """Counts how much of a resource each IP address uses, and tells when that is too much.
+
+    `share` is the limit for one address. `total` is the limit for all together; 0 for none.
+    """
 
     def __init__(self, share: int, total: int = 0) -> None:
         self._share = share
@@ -50,7 +64,7 @@ class Quota:
         self._sum = 0
 
     def take(self, address: str | None, amount: int = 1) -> bool:
-        """Add to what the address uses. Return whether that is within the limits; it counts in any case."""
+        """Add to what the address uses, and return whether that is within the limits. The amount counts even if it is not."""
         client = client_of(address) or address
         self._sum += amount
         for used, key in ((self._by_address, address), (self._by_client, client)):
@@ -64,6 +78,7 @@ class Quota:
         )
 
     def release(self, address: str | None, amount: int = 1) -> None:
+        """Give back an amount that `take` has counted."""
         self.take(address, -amount)
 
     @contextlib.contextmanager
@@ -78,7 +93,7 @@ class Quota:
 
 
 class ConcurrencyLimit:
-    """`limit` slots for each address. Further requests wait, whereas a `Quota` refuses them."""
+    """Lets each IP address run `limit` requests at a time. Further requests wait, whereas a `Quota` refuses them."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -91,5 +106,6 @@ class ConcurrencyLimit:
         """Wait for a slot, and hold it while the block runs."""
         own = self._by_address.setdefault(address, asyncio.Semaphore(self._limit))
         shared = self._by_client.setdefault(client_of(address), asyncio.Semaphore(int(NETWORK_SHARES * self._limit)))
-        async with own, shared:  # in this order, or the queue of one address would hold up its IPv6 network
+        # In the other order, the waiting requests of one address would hold the slots of its whole IPv6 network.
+        async with own, shared:
             yield

@@ -32,10 +32,10 @@ PRIVATE: tuple[Network, ...] = tuple(
 LOCALHOST: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("127.0.0.0/8", "::1")))
 
 LOOPBACK: tuple[Network, ...] = (*LOCALHOST, *map(ipaddress.ip_network, ("0.0.0.0/8", "::")))
-"""A connection to the unspecified address goes to loopback, too."""
+"""The addresses whose connections go to loopback: those of `LOCALHOST`, and the unspecified address."""
 
 LINK_LOCAL: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254")))
-"""Cloud providers give out credentials there. The last one is the metadata service of AWS."""
+"""The link-local networks, where cloud providers give out credentials. The last entry is the metadata service of AWS."""
 
 REFRESH_INTERVAL_S = 10.0
 """Seconds for which the interfaces' networks are cached: DHCP and IPv6 prefixes change while a node runs."""
@@ -91,8 +91,10 @@ def is_own_name(host: str) -> bool:
 
 
 def is_local(address: str) -> bool:
-    """Return whether the IP address leads to this machine, whose firewall doesn't stop its own connections, or is link-local.
-    An open node must not send requests there for anybody."""
+    """Return whether the IP address leads to this machine or is link-local.
+
+    An open node must not send requests there for anybody, because the machine's firewall doesn't stop its own connections.
+    """
     return contains(LINK_LOCAL, address) or is_this_machine(address)
 
 
@@ -115,8 +117,11 @@ def on_link() -> list[Network]:
 
 
 class Admission:
-    """Access control by address. `allowed`: additional networks from the configuration. `loopback`: the server listens on
-    loopback only, and trusts no other network by itself. Thread-safe."""
+    """Decides by IP address who may connect: private networks, and those of this machine's interfaces. Thread-safe.
+
+    `allowed` has further networks from the configuration. `loopback` means that the server listens on loopback only; then no
+    other network is allowed unless it is in `allowed`.
+    """
 
     def __init__(
         self,
@@ -130,6 +135,7 @@ class Admission:
         self._interfaces = (lambda: ()) if loopback else interfaces
         self._clock = clock
         self._local: tuple[float, tuple[Network, ...]] = (float("-inf"), ())
+        """When the networks of the interfaces were last read, and those networks."""
         self._logged_at = float("-inf")
 
     def refusal(self, address: str) -> str:
@@ -148,6 +154,7 @@ class Admission:
         return True
 
     def _on_link(self) -> tuple[Network, ...]:
+        """Return the networks of this machine's interfaces, which are cached for `REFRESH_INTERVAL_S`."""
         now, (looked_at, local) = self._clock(), self._local
         if now - looked_at >= REFRESH_INTERVAL_S:
             local = tuple(self._interfaces())

@@ -23,9 +23,10 @@ SECURITY_HEADERS = {
     "Cross-Origin-Resource-Policy": "same-origin",
     "Cache-Control": "no-store",
 }
-"""Defaults for all responses; a handler may set its own."""
+"""The headers that every response gets, unless its handler sets its own values."""
 
 PLAYER_POLICY = f"{_BASE_POLICY}; img-src 'self'; media-src 'self'; object-src 'self'; style-src 'unsafe-inline'"
+"""The Content-Security-Policy of a file that the browser shows or plays itself."""
 
 PLAYABLE_TYPES = {
     "aac": "audio/aac", "flac": "audio/flac", "m4a": "audio/mp4", "m4b": "audio/mp4", "mka": "audio/x-matroska",
@@ -36,12 +37,16 @@ PLAYABLE_TYPES = {
     "jpg": "image/jpeg", "png": "image/png", "tif": "image/tiff", "tiff": "image/tiff", "webp": "image/webp",
     "pdf": "application/pdf", "srt": "text/plain", "txt": "text/plain",
 }  # fmt: skip
-"""Types that a browser may show, by extension. Others, such as HTML and SVG, could run scripts with access to the cluster.
-Python's own table differs between its versions."""
+"""The media types that a browser may show, by file extension.
+
+Others, such as HTML and SVG, could run scripts with access to the cluster. Python's own table is not used, because it differs
+between versions.
+"""
 
 _TYPES = PLAYABLE_TYPES | {"zip": "application/zip"}
 
 FILE_STATUSES = (200, 206, 304, 416)
+"""The HTTP statuses that a response to a request for a file may have, apart from errors."""
 
 _REQUEST_HEADERS = ("Range", "If-Range", "If-None-Match")
 
@@ -53,10 +58,14 @@ _FORWARDED_HEADERS = {
     "Last-Modified": re.compile("[A-Za-z0-9,: ]{25} GMT"),
     MODIFIED: re.compile("-?[0-9]{1,19}"),
 }
+"""The headers of another node's response that are passed on to the client, each with its valid form."""
 
 
 def file_headers(name: str, *, inline: bool) -> dict[str, str]:
-    """Return type, disposition and policy of a file. `inline`: the browser may show it, if its type is harmless."""
+    """Return the HTTP headers for sending a file of this name.
+
+    With `inline`, the browser may show it if its type is harmless.
+    """
     name = portable_name(name)
     extension = PurePosixPath(name).suffix[1:].lower()
     media_type = _TYPES.get(extension, "application/octet-stream")

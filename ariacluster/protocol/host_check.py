@@ -23,8 +23,7 @@ RESOLVER_CONFIG = Path("/etc/resolv.conf")
 
 
 def strip_port(host: str) -> str:
-    """Return the host name of a `Host` header without its port and trailing dot, in lower case; empty if the header is
-    invalid."""
+    """Return the host name of a `Host` header in lower case, without port and trailing dot; empty for an invalid header."""
     try:
         parts = urlsplit(f"//{host.strip()}")
         _ = parts.port
@@ -36,7 +35,7 @@ def strip_port(host: str) -> str:
 
 
 CONTAINER_HOSTS = ("host.docker.internal", "host.containers.internal")
-"""Containers of Docker and Podman reach their machine under these names. No website can have one."""
+"""The names under which containers of Docker and Podman reach their machine. No website can have such a name."""
 
 
 class KnownHosts:
@@ -44,8 +43,8 @@ class KnownHosts:
 
     A name may have a private domain or a search domain of this machine, such as `nas.local` or `nas.fritz.box` for `nas`.
 
-    `loopback`: the server listens on loopback only. The network decides where all other names and addresses lead (DNS, mDNS,
-    DHCP), so only `localhost`, loopback addresses and exactly `names` are known.
+    `loopback` means that the server listens on loopback only. Then only `localhost`, loopback addresses and exactly `names` are
+    known, because the network decides where all other names and addresses lead (DNS, mDNS, DHCP).
     """
 
     def __init__(self, names: Iterable[str] = (), *, loopback: bool = False) -> None:
@@ -53,7 +52,7 @@ class KnownHosts:
         self._loopback = loopback
 
     def __contains__(self, host: object) -> bool:
-        """Return whether a `Host` header has one of the names."""
+        """Return whether the value of a `Host` header is a name of this machine."""
         if not isinstance(host, str) or not (name := strip_port(host)):
             return False
         if self._loopback:
@@ -63,15 +62,18 @@ class KnownHosts:
         if _is_address(name) or name in CONTAINER_HOSTS:
             return True
         known = self._names | {"localhost", strip_port(socket.gethostname())}
+        if name in known:
+            return True
         label, _, domain = name.partition(".")
-        return name in known or (
-            label in {own.partition(".")[0] for own in known}
-            and (not domain or f".{domain}" in PRIVATE or domain in _search_domains())
-        )
+        if label not in {own.partition(".")[0] for own in known}:
+            return False
+        return not domain or f".{domain}" in PRIVATE or domain in _search_domains()
 
     def is_nearby(self, origin: str) -> bool:
-        """Return whether a page is a browser extension, or comes from where the server can be reached: from this network, such
-        as an AriaNg on the NAS, or on loopback from this machine."""
+        """Return whether an `Origin` is a browser extension, or a page from this network, such as an AriaNg on the NAS.
+
+        If the server listens on loopback only, the page must come from this machine.
+        """
         try:
             parts = urlsplit(origin)
         except ValueError:
@@ -112,8 +114,10 @@ def same_origin(origin: str, host: str) -> bool:
 
 
 def is_https(scheme: str, headers: Mapping[str, str]) -> bool:
-    """Return whether the client uses HTTPS, directly or through a reverse proxy. Any client can claim it, so use the result
-    only for that client's own links and cookies."""
+    """Return whether the client uses HTTPS, directly or through a reverse proxy.
+
+    Any client can claim that, so use the result only for that client's own links and cookies.
+    """
     forwarded = headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
     return scheme in ("https", "wss") or forwarded in ("https", "wss")
 

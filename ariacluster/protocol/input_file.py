@@ -1,6 +1,6 @@
-"""Parse lists of downloads: one link per line, aria2's input format (`aria2c -i`, aria2 manual, "Input File"), as in its
-sessions and in lists of browser scripts, or text with links in it.
+"""Parse a list of downloads: one link per line, aria2's input format, or text with links in it.
 
+aria2's format (`aria2c -i`; aria2 manual, "Input File") is also that of its sessions and of the lists of browser scripts.
 Options that the cluster sets itself are skipped. Links and all other options are validated by the node.
 """
 
@@ -20,19 +20,19 @@ from ariacluster.messages import message
 from ariacluster.protocol.requests import TaskCreate
 
 MAX_REPEATED = 100
-"""Headers and skipped options of a download that are kept. The node accepts fewer headers."""
+"""The most headers, and the most skipped options, that are kept for one download. The node accepts fewer headers."""
 
 MAX_LINE_CHARS = 256 * 1024
-"""More than 64 mirrors of the maximum length."""
+"""The longest line of a list. It has room for more links than fit into one task."""
 
 _OPTION = re.compile(r"\s*+([\w-]*)\s*=")
 
 
 class InputEntry(NamedTuple):
-    """A download: mirrors of one file, and the options in the lines below. `line` counts from 1. `skipped`: options that the
-    cluster sets itself."""
+    """One download in a list: the mirrors of one file, and the options in the lines below them."""
 
     line: int
+    """The number of the line with the links, counted from 1."""
     urls: list[str]
     out: str | None
     folder: str | None
@@ -40,6 +40,7 @@ class InputEntry(NamedTuple):
     headers: list[str]
     options: dict[str, str]
     skipped: list[str]
+    """The names of the options that were left out, because the cluster sets them itself."""
     paused: bool = False
 
     def to_task(self, defaults: TaskCreate) -> TaskCreate:
@@ -62,11 +63,12 @@ class InputEntry(NamedTuple):
 
 
 class LineError(NamedTuple):
-    """An invalid line with the reason. `entry`: line of the download that it belongs to, 0 if none."""
+    """An invalid line of a list, with the reason."""
 
     line: int
     message: str
     entry: int = 0
+    """The line of the download that the invalid line belongs to; 0 if there is none."""
 
 
 class ParsedInput(NamedTuple):
@@ -77,7 +79,7 @@ class ParsedInput(NamedTuple):
 
 
 def parse(text: str) -> list[InputEntry]:
-    """Return the downloads. Raise `InvalidInput` for the first invalid line."""
+    """Return the downloads in a list. Raises `InvalidInput` for the first invalid line."""
     entries, problems = read(text)
     if problems:
         raise InvalidInput(problems[0].message)
@@ -85,8 +87,11 @@ def parse(text: str) -> list[InputEntry]:
 
 
 def read(text: str, limit: int | None = None) -> ParsedInput:
-    """Return the downloads and all invalid lines. `#` starts a comment line. Options above the first link apply to all, as in
-    `aria2.conf`. Raise `InvalidInput` if there are more than `limit`."""
+    """Return the downloads in a list, and all its invalid lines.
+
+    `#` starts a comment line. Options above the first link apply to all downloads, as in `aria2.conf`. Raises `InvalidInput` if
+    there are more than `limit` downloads and invalid lines.
+    """
     common = InputEntry(0, [], None, None, None, [], {}, [])
     entries: list[InputEntry] = []
     problems: list[LineError] = []
@@ -129,6 +134,7 @@ def _is_option(line: str, *, is_first: bool) -> bool:
 
 
 def _option_error(line: str, number: int, *, has_link: bool) -> str:
+    """Return the message for an option line that is malformed or has no link above it; empty for a valid line."""
     found = _OPTION.match(line)
     if not has_link and line[0] in " \t":
         return message("input.option_without_url", line=number)
@@ -136,15 +142,18 @@ def _option_error(line: str, number: int, *, has_link: bool) -> str:
 
 
 def _downloads_in(line: str) -> list[list[str]]:
-    """Return the links of each download in a line: mirrors are separated by tabs, or have the same file name. A line without
-    a link is returned as it is."""
+    """Return the links of each download in a line.
+
+    Links are mirrors of one download if they are separated by tabs or have the same file name. A line without a link is
+    returned as it is.
+    """
     words = line.split(maxsplit=MAX_URLS)
     if len(words) > 1 and all(find_links(with_scheme(word)) for word in words):
         # A single link gets its scheme from the node, which knows whether it leads to its mirror of Hugging Face.
         line = re.sub(r"\S+", lambda word: with_scheme(word[0]), line)
     links = find_links(line)
-    tabbed = all(map(find_links, filter(str.strip, line.split("\t"))))
-    if len(links) > 1 and not ("\t" in line and tabbed) and not have_same_name(links):
+    is_tab_separated = "\t" in line and all(map(find_links, filter(str.strip, line.split("\t"))))
+    if len(links) > 1 and not is_tab_separated and not have_same_name(links):
         return [[link] for link in links]
     return [links or [line.strip()]]
 
@@ -159,7 +168,7 @@ def _lines(text: str) -> Iterator[str]:
 
 
 def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
-    """Return the entry with an option. Skip it if the cluster decides that itself."""
+    """Return the entry with one more option. An option that the cluster decides itself is only noted in `skipped`."""
     match key:
         case "out":
             return entry._replace(out=value)
@@ -170,7 +179,7 @@ def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
         case "pause":
             return entry._replace(paused=value == "true")
         case "max-connection-per-server" if value.isdecimal() and int(value[:3]) > 16:
-            _append(entry.skipped, key)  # the aria2 in Motrix allows more
+            _append(entry.skipped, key)  # The aria2 in Motrix allows more than 16.
         case "min-split-size" if re.fullmatch("[0-9]{1,3}[Kk]", value):
             _append(entry.skipped, key)  # patched builds of aria2 allow less than 1M
         case "dry-run" | "header" | "load-cookies" | "select-file" if value in ("", "false"):
@@ -179,15 +188,24 @@ def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
             _append(entry.headers, value)
         case "bt-tracker":
             entry.options[key] = shorten_trackers(value)
-        # The node refuses unknown options, and those without which a download would not be what the user wants.
-        case _ if (not option.reason or option.refuses(value)) if (option := OPTIONS.get(key)) else entry.urls:
+        case _ if _is_sent_to_node(entry, key, value):
             entry.options[key] = value
         case _:
             _append(entry.skipped, key)
     return entry
 
 
+def _is_sent_to_node(entry: InputEntry, key: str, value: str) -> bool:
+    """Return whether an option goes into the request, either to take effect or so that the node refuses the download."""
+    option = OPTIONS.get(key)
+    if option is None:
+        # The node refuses an unknown option of one download. Above the first link, such an option is only skipped.
+        return bool(entry.urls)
+    # The node also refuses an option without which the download would not be what the user wants.
+    return not option.reason or option.refuses(value)
+
+
 def _append(items: list[str], item: str) -> None:
-    """Append an item, up to `MAX_REPEATED`. Each download gets a copy of the options that apply to all."""
+    """Append an item unless the list has `MAX_REPEATED`. The limit matters because each download copies the common options."""
     if len(items) < MAX_REPEATED:
         items.append(item)

@@ -79,59 +79,75 @@ PEER_CONFIRM = "/peers/confirm"
 PEER_DOCUMENT = "/peers/documents/{digest}"
 
 SERVER_NAME = "ariacluster"
-"""`Server` header of every response."""
+"""The value of the `Server` header in every response."""
 
 DEFAULT_PORT = 8000
 DEFAULT_UI_PORT = 8080
 DEFAULT_TLS_PORT = 8443
 DEFAULT_LIMIT = 100
+"""The number of items on a page of a list, unless the request has the parameter `limit`."""
+
 MAX_LIMIT = 1000
 
 MAX_BATCH = 10_000
-"""Tasks in one request to `TASKS_BATCH` or `TASKS_IMPORT`."""
+"""The most tasks in one request to `TASKS_BATCH` or `TASKS_IMPORT`."""
 
 MAX_WATCHED = 1_000
-"""Tasks that one subscription to `EVENTS` can follow."""
+"""The most tasks that one subscription to `EVENTS` can follow."""
 
 SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "status", "updated", "node", "tag")
-"""Sort keys of `TASKS`; a leading `-` reverses the order. `created` is the order of submission, and
-`-active` has running tasks first, then the newest. `node` and `tag` group the tasks, with the running ones first."""
+"""The keys by which the list at `TASKS` can be sorted; a leading `-` reverses the order.
+
+`created` is the order of submission, and `-active` has running tasks first, then the newest. `node` and `tag` group the tasks,
+with the running ones first.
+"""
 
 TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "stop-seeding")
-"""Actions without a request body."""
+"""The actions on one task that need no request body, such as `POST /tasks/{id}/pause`."""
 
 DESTRUCTIVE_ACTIONS = ("cancel", "remove", "delete")
 """Actions that can't be undone, and so refuse a selection that may not be what the user means."""
 
 TASK_BULK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "remove", "delete", "move", "copy", "edit")
-"""`delete` also deletes the files."""
+"""The actions that `TASKS_BULK` applies to many tasks. `remove` leaves the files, and `delete` also deletes them."""
 
 IDEMPOTENCY_KEY = "Idempotency-Key"
 STALE = "X-AriaCluster-Stale"
-"""`true` in responses from the node's copy of the state while it has no leader, so that the data may be outdated."""
+"""The response header that is `true` if the data may be outdated, because no leader has confirmed the node's state."""
 
 EXPOSED_SECRET = "X-AriaCluster-Exposed-Secret"
-"""`true` in the response to a request that has stored a cookie, login or token in an open cluster that others can join."""
+"""The response header that is `true` if the request has stored a cookie, login or token where strangers can get it.
+
+That is so in an open cluster that other machines can join.
+"""
 
 CLIENT = "X-AriaCluster-Client"
-"""Name of the client, such as `web` or `cli@laptop`. The history shows it with its address."""
+"""The request header in which a client names itself, such as `web` or `cli@laptop`. The history shows the name."""
 
 WEB_LOGIN_LINK = "/owner"
-"""The page of the web app that takes a link from `LOGIN_LINKS`."""
+"""The path of the web app's page that logs a browser in with a link from `LOGIN_LINKS`."""
 
 OWNER_TOKEN = "X-AriaCluster-Owner"
-"""Proves that a request comes from the node's own user on its machine; see `client.local_nodes`. A program that acts for
-others sends the same token as `Authorization: Bearer`, which doesn't permit links to this machine."""
+"""The request header that proves that a request comes from the node's own user on its machine.
+
+See `client.local_nodes`. A program that acts for others sends the same token as `Authorization: Bearer`, which doesn't permit
+links to this machine.
+"""
 
 OUTGOING = "X-AriaCluster-Outgoing"
-"""Marks a request that a node sends for a download or a notification, if it could pass for that of a user. Somebody else
-chooses its target, so nodes let it only read."""
+"""The header with which a node marks its requests for downloads and notifications, if they could pass for a user's.
+
+Somebody else chooses the target of such a request, so a node that receives one lets it only read.
+"""
 
 PEER_CLUSTER = "X-AriaCluster-Cluster"
-"""Fingerprint of the cluster for which a node sends a request. It keeps its certificate when it moves to another one."""
+"""The request header with the fingerprint of the sending node's cluster.
+
+The certificate can't tell the cluster, because a node keeps it when it moves to another one.
+"""
 
 MODIFIED = "X-AriaCluster-Modified"
-"""Modification time of a finished file in ns since the epoch. `Last-Modified` only has seconds."""
+"""The response header with a finished file's modification time in ns since the epoch. `Last-Modified` only has seconds."""
 
 PROBLEM_CODE = "X-AriaCluster-Code"
-"""Error code of a refused WebSocket, whose response body clients cannot read."""
+"""The response header with the error code of a refused WebSocket, whose response body clients cannot read."""
