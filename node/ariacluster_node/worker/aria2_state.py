@@ -1,4 +1,7 @@
-"""The worker's view of aria2: its downloads and their attempts. Turns tasks into jobs, applies limits, and notices crashes."""
+"""The worker's view of aria2: which downloads aria2 has, and for which attempts of their tasks.
+
+This module also turns tasks into aria2 jobs, applies limits, and notices crashes.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -31,22 +34,20 @@ from ariacluster_node.worker.reconcile import corrected_order
 log = structlog.get_logger()
 
 NO_ATTEMPT = 0
-"""In `attempts`: no task has this attempt, so the next plan removes the download and adds it again."""
+"""An attempt number that no task has. A download marked with it is removed and added again by the next plan."""
 
 
 class PreparedTask(NamedTuple):
-    """A task, its staging folder, and the name of its partial file."""
+    """A task that is ready to be added to aria2, with its staging folder."""
 
     task: Task
     folder: Path
     out: str | None = None
+    """The name of the partial file to resume; None if there is none."""
 
 
 class Aria2State:
-    """This node's aria2. The plan uses `downloads` and `attempts` (the attempt that each download was added for).
-
-    `clock` returns monotonic seconds.
-    """
+    """Tracks and changes the downloads of this node's aria2 for the worker."""
 
     def __init__(
         self,
@@ -58,20 +59,31 @@ class Aria2State:
         bandwidth: Bandwidth,
         reserve: Callable[[Task, int, bool], Awaitable[None]],
     ) -> None:
+        """Start without any known downloads.
+
+        Args:
+            clock: Returns monotonic seconds.
+            local_servers: Returns the servers on this machine that a task may use (`LocalhostLinks.servers_of`).
+            reserve: Reserves disk space for a task (`DownloadSpace.reserve`).
+        """
         self.downloads: dict[str, Download] = {}
+        """aria2's downloads at the last poll, by GID (which is the task's id)."""
         self.attempts: dict[str, int] = {}
+        """For each download, by GID, the number of the task's attempt for which it was added."""
         self.down = False
-        """Whether the last poll failed."""
+        """Whether aria2 failed to answer the last poll."""
         self._downloader = downloader
         self._seen: dict[str, Download] = {}
+        """aria2's downloads at the last successful poll. After a crash, they show what was running."""
         self._crash_tracker = CrashTracker()
         self._crash_count = downloader.crash_count
         self._limits: Aria2Limits | None = None
         self._addresses: dict[str, str] = {}
         """This machine's address when each active download was first seen."""
-        self._kept: dict[str, tuple[DocumentFile, Document]] = {}
+        self._stored_metalinks: dict[str, tuple[DocumentFile, Document]] = {}
+        """The Metalinks that `keep_documents` has stored, by GID, so that each is stored only once."""
         self._options: dict[str, Mapping[str, str]] = {}
-        """The task's options when aria2 last got them."""
+        """The options of each task at the time when aria2 last got them, by GID."""
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
@@ -81,7 +93,7 @@ class Aria2State:
 
     @property
     def crashing(self) -> list[CrashingTask]:
-        """Downloads that crash aria2."""
+        """The attempts whose downloads have been found to crash aria2."""
         return self._crash_tracker.crashing
 
     def writes(self, task_id: str) -> bool:
@@ -111,7 +123,10 @@ class Aria2State:
         return fault
 
     def _running(self) -> list[AttemptRef]:
-        """Return the attempts that may have been running: active when last seen, added since, or next in the queue."""
+        """Return the attempts that aria2 may have been running when it crashed.
+
+        These were active at the last poll, have been added since, or were next in aria2's queue.
+        """
         started, waiting = [], []
         for gid, attempt in self.attempts.items():
             seen = self._seen.get(gid)
@@ -119,11 +134,15 @@ class Aria2State:
                 started.append(AttemptRef(gid, attempt))
             elif seen.status == "waiting":
                 waiting.append(AttemptRef(gid, attempt))
-        # The content of a linked document waits for a moment even if nothing is active, and may crash aria2 as it starts.
+        # The download of a linked torrent or Metalink waits briefly even if nothing is active, and may crash aria2 as it
+        # starts. So at least one waiting download counts.
         return started + waiting[: max(1, len(started))]
 
     def held_back(self, tasks: Sequence[Task]) -> set[str]:
-        """Return the tasks that aria2 must not run now because they may crash it. Forgets all tasks except `tasks`."""
+        """Return the ids of the tasks that aria2 must not run now, because they are suspected of crashing it.
+
+        Suspicions against tasks that are not in `tasks` are dropped.
+        """
         runs = [AttemptRef(task.id, task.attempt) for task in tasks]
         running = [AttemptRef(gid, self.attempts.get(gid, NO_ATTEMPT)) for gid in self.downloads if self.runs(gid)]
         self._crash_tracker.observe(runs, running, self._clock())
@@ -134,7 +153,10 @@ class Aria2State:
         self._crash_tracker.clear(AttemptRef(task.id, task.attempt))
 
     async def add_all(self, prepared_tasks: Sequence[PreparedTask]) -> list[AriaClusterError | None]:
-        """Start downloads; see `Downloader`. They count as running while the answer is pending, and also if it is lost."""
+        """Add the tasks to aria2, and return for each one None or the error that prevented it.
+
+        A task is entered in `attempts` before aria2 answers, and stays there if the answer is lost: aria2 may be writing.
+        """
         errors: dict[str, AriaClusterError] = {}
         jobs: list[Job] = []
         for prepared in prepared_tasks:
@@ -155,16 +177,18 @@ class Aria2State:
         return [errors.get(task.id) for task, *_ in prepared_tasks]
 
     async def _job(self, prepared: PreparedTask) -> Job:
+        """Build the aria2 job for a task, with decrypted secrets and with its torrent or Metalink."""
         task, folder, out = prepared
         spec = self._credentials.decrypt(task.spec)
         if mirror := retry.mirror_to_try(task):
             spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
         linked_document = None
-        if task.result and task.linked_document:  # to seed, the link is of no use
+        # A completed task only seeds, which needs the stored torrent and not the link.
+        if task.result and task.linked_document:
             linked_document = await self._documents.file_of(task.linked_document, spec.options)
         elif task.linked_document:
-            with suppress(AriaClusterError):  # no node has it now, so ask the link
+            with suppress(AriaClusterError):  # If no node can send the document now, aria2 requests the link again.
                 linked_document = await self._documents.file_of(task.linked_document, spec.options)
         return Job(
             gid=task.id,
@@ -188,6 +212,7 @@ class Aria2State:
         )
 
     async def share_document(self, file: DocumentFile) -> Document:
+        """Store a torrent or Metalink on a majority of the voters. Raises `NoQuorum`."""
         return await self._documents.share(file)
 
     async def keep_documents(self, tasks: Sequence[Task]) -> list[Command]:
@@ -198,19 +223,19 @@ class Aria2State:
             if (download := self.downloads.get(task.id)) and download.document and not task.spec.document
             if self.attempts.get(task.id) == task.attempt
         }
-        known, self._kept = self._kept, {}
+        known, self._stored_metalinks = self._stored_metalinks, {}
         for gid, file in found.items():
-            with suppress(AriaClusterError):  # the download doesn't depend on it
+            with suppress(AriaClusterError):  # The download goes on even if its Metalink can't be stored.
                 is_known = gid in known and known[gid][0] is file
-                self._kept[gid] = known[gid] if is_known else (file, await self._documents.keep(file))
+                self._stored_metalinks[gid] = known[gid] if is_known else (file, await self._documents.keep(file))
         return [
             SetFileInfo(task.id, links_hash=hash_links(task.spec), document=kept[1])
             for task in tasks
-            if (kept := self._kept.get(task.id)) and kept[1] != task.linked_document
+            if (kept := self._stored_metalinks.get(task.id)) and kept[1] != task.linked_document
         ]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Remove downloads; see `Downloader`."""
+        """Remove downloads from aria2, and return for each one None or the error that prevented it."""
         errors = await self._downloader.remove_all(gids)
         for gid, error in zip(gids, errors, strict=True):
             if error is None:
@@ -219,7 +244,7 @@ class Aria2State:
         return errors
 
     async def change_options(self, tasks: Mapping[str, Task]) -> None:
-        """Apply the edits that need no restart."""
+        """Pass edited options of running tasks to aria2, as far as they can change without restarting the download."""
         self._options = {gid: options for gid, options in self._options.items() if gid in self.attempts}
         for gid, old in self._options.items():
             if gid in tasks and (new := tasks[gid].spec.options) is not old and self.runs(gid):
@@ -228,21 +253,27 @@ class Aria2State:
                 self._options[gid] = new
 
     async def reorder(self, tasks: Mapping[str, Task]) -> None:
-        """Let urgent downloads start before the others that wait."""
+        """Reorder aria2's queue of waiting downloads, so that urgent ones start first."""
         if gids := corrected_order(self.downloads, tasks):
             await self._downloader.reorder(gids)
 
     def forget_missing(self, present: Collection[str]) -> list[str]:
-        """Return the downloads whose folder is missing from `present`, and detach them from their attempts, so that
-        they start again."""
+        """Mark the downloads whose staging folder has vanished for a restart, and return their GIDs.
+
+        `present` has the ids of the tasks whose staging folders exist.
+        """
         missing = [gid for gid in self.attempts if gid not in present]
         self.attempts.update(dict.fromkeys(missing, NO_ATTEMPT))
         return missing
 
     def forget_disconnected(self, address: str) -> list[str]:
-        """Return the downloads that have stopped moving since this machine got the new `address`, and let them start again.
-        Their connections hang without an error, and aria2 would wait for a minute."""
-        active = (one.gid for one in self.downloads.values() if one.status == "active" and not one.seeding)
+        """Mark the downloads that have stalled since this machine got a new `address` for a restart, and return their GIDs.
+
+        Their connections hang without an error, and aria2 would wait for a minute.
+        """
+        active = (
+            download.gid for download in self.downloads.values() if download.status == "active" and not download.seeding
+        )
         self._addresses = {gid: self._addresses.get(gid, address) for gid in active}
         disconnected = [gid for gid, old in self._addresses.items() if old != address and not self.downloads[gid].speed]
         for gid in disconnected:
@@ -257,19 +288,22 @@ class Aria2State:
         speed_share: int,
         upload_share: int,
     ) -> None:
-        """Apply the limits set for this node or for the whole cluster. The shares are in bytes/s, 0 for no limit."""
+        """Give aria2 its number of slots and its speed limits, from the settings of this node and of the cluster.
+
+        `speed_share` and `upload_share` are this node's parts of the cluster's limits in bytes/s, or 0 for no limit.
+        """
         if member is None:
             return
         # Torrents that seed occupy slots in aria2. One that is about to be removed must not leave its slot to a download.
         complete = (tasks.get(gid) for gid, download in self.downloads.items() if download.seeding)
         seeding = sum(member.id in (task.seeder, task.assigned_to) for task in complete if task)
-        limit = min((one for one in (member.limits.download_limit, speed_share) if one), default=0)
+        limit = _strictest(member.limits.download_limit, speed_share)
         active = sum(download.status == "active" and not download.seeding for download in self.downloads.values())
         limits = Aria2Limits(
             # With 0 slots the leader assigns nothing; running downloads continue.
             slots=max(1, settings.slots_of(member)) + seeding,
             download_limit=self._bandwidth.divide(limit, active),
-            upload_limit=min((one for one in (member.limits.upload_limit, upload_share) if one), default=0),
+            upload_limit=_strictest(member.limits.upload_limit, upload_share),
         )
         if limits != self._limits:
             self._limits = limits
@@ -277,3 +311,8 @@ class Aria2State:
                 await self._downloader.set_limits(limits)
             except Unavailable as error:
                 log.info("limits deferred until aria2 restarts", reason=error.detail)
+
+
+def _strictest(*limits: int) -> int:
+    """Return the lowest of these speed limits. 0 stands for no limit."""
+    return min((limit for limit in limits if limit), default=0)

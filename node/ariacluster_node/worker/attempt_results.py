@@ -23,14 +23,22 @@ from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import Receipt
 
 MAX_LISTED_BYTES = 12 * 1024
-"""Limit for the paths in a result, in bytes. With those of its copy, a command must fit into one log entry, or the
-task could never end."""
+"""Maximum total length in bytes of the file paths that a reported result lists.
+
+The command, which also has the paths of the copy, must fit into one log entry. Otherwise the task could never end.
+"""
 
 NO_ROOM_DELAY_MS = 2_000
-"""By then, the leader has a status report with the reservations that have left no room for a task."""
+"""Delay before a task that didn't fit on this node's disk is assigned again.
+
+By then, the leader has a status report that shows why there was no room.
+"""
 
 OTHER_DISK_DELAY_MS = 30_000
-"""The leader can't tell when a further disk has room, so the task tries again after this time."""
+"""Delay before a task is assigned again that didn't fit on another disk, mounted below the download folder.
+
+The leader doesn't know the free space of such a disk, so the task simply tries again.
+"""
 
 
 Outcome = list[Command] | AriaClusterError
@@ -38,6 +46,7 @@ Outcome = list[Command] | AriaClusterError
 
 
 async def outcome_of(action: Awaitable[list[Command]]) -> Outcome:
+    """Await an action, and return its commands or the `AriaClusterError` that it raised."""
     try:
         return await action
     except AriaClusterError as error:
@@ -55,7 +64,13 @@ def aria2_crashed(task: Task, crashes: int) -> Fail:
 
 
 def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | None = None) -> str:
-    """Return why a complete download is not published, or nothing. `title`: of the error page that it seems to be."""
+    """Return a message if a complete download seems to be an unwanted web page; empty if it may be published.
+
+    Args:
+        title: The title of the error page that the download seems to be; empty if it doesn't look like one.
+        is_index: Whether the download is a server's index page of a folder.
+        obstacle: Set if the page asks for a login or a confirmation.
+    """
     spec = task.spec
     if spec.options.get(KEEP_PAGE) == "true":
         return ""
@@ -71,7 +86,7 @@ def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | No
 
 
 def got_web_page(task: Task, reason: str) -> Fail:
-    """Build the failure of a task whose link returns a web page instead of the file. `reason`: see `page_message`."""
+    """Build the failure of a task whose link returns a web page instead of the file. `reason` is from `page_message`."""
     return attempt_failed(task, retry.WHOLE_PAGE, reason)
 
 
@@ -82,7 +97,10 @@ def filled_disk(task: Task, fetched: int) -> Fail:
 
 
 def waits_for_room(task: Task, error: NoRoom, needed: int, *, discard: bool = False) -> Withdraw:
-    """Give back a task that needs so many bytes here. That frees its slot, and another node may take it."""
+    """Build the command that returns a task to the leader, because its `needed` bytes don't fit on this node's disk.
+
+    This frees the task's slot, and another node may take it. With `discard`, its partial data is given up.
+    """
     if error.is_main_disk:
         return Withdraw(task.id, task.attempt, error.message, NO_ROOM_DELAY_MS, discard, needed)
     return Withdraw(task.id, task.attempt, error.message, OTHER_DISK_DELAY_MS, discard)
@@ -92,10 +110,11 @@ def download_failed(task: Task, download: Download) -> Fail:
     """Build the failure of a download that ended in an error."""
     cause = cause_of(download)
     reason = cause.message
-    if parse(download.error_message):  # found by the node, not by aria2
+    if parse(download.error_message):  # The text is a message code, so the node has found the error, not aria2.
         reason = download.error_message
     elif download.error_message:
-        # The sentence leaves out aria2's words. They are for its clients, and for the list of failed attempts.
+        # The sentence for users leaves out aria2's own text. The message carries that text only for aria2 clients and for the
+        # list of failed attempts.
         reason = message("failure.aria2_said", error=reason, aria2_text=download.error_message[:MAX_ARIA2_CHARS])
     return attempt_failed(
         task,
@@ -108,6 +127,7 @@ def download_failed(task: Task, download: Download) -> Fail:
 
 
 def attempt_completed(task: Task, receipt: Receipt, download: Download | None = None) -> Complete:
+    """Build the command that completes a task whose latest attempt has published the files in `receipt`."""
     result, copy = _reported(receipt)
     download = download or Download(gid=task.id, status="complete")
     return Complete(
@@ -116,15 +136,18 @@ def attempt_completed(task: Task, receipt: Receipt, download: Download | None = 
 
 
 def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:
+    """Build the command that completes a task with the files that an earlier attempt has published on `node`."""
     return CompleteEarlier(task.id, receipt.attempt, node, *_reported(receipt), receipt.files_hash)
 
 
 def _reported(receipt: Receipt) -> tuple[Result, Copy | None]:
-    """Return the result with as many files as fit into one command, and their copy. The totals stay complete."""
+    """Return the result and the copy to report for published files.
+
+    The result lists only as many files as fit into one command, but its totals count all files.
+    """
     lengths = accumulate(len(entry.path.encode()) for entry in receipt.result.files)
-    result = msgspec.structs.replace(
-        receipt.result, files=receipt.result.files[: sum(n <= MAX_LISTED_BYTES for n in lengths)]
-    )
+    fitting_count = sum(length <= MAX_LISTED_BYTES for length in lengths)
+    result = msgspec.structs.replace(receipt.result, files=receipt.result.files[:fitting_count])
     return result, Copy(folder=receipt.folder, paths=differing_paths(result, receipt.paths)) if receipt.folder else None
 
 

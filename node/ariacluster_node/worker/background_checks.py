@@ -1,5 +1,4 @@
-"""Slow checks beside the worker's rounds: is a copy up to date, can a server be reached, has a file reached the disk, is
-a document stored?"""
+"""Run slow checks in the background, so that they don't hold up the worker's loop. `CheckKind` lists them."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine
@@ -19,14 +18,14 @@ from ariacluster_node.storage.interface import DownloadStorage, PublishRequest
 log = structlog.get_logger()
 
 CHECK_TIMEOUT_S = 5.0
-"""Seconds to wait for a server. Without an answer, the task downloads its file itself."""
+"""Seconds to wait for a server to confirm that a file can be reused. Without an answer, the task downloads the file."""
 
 MAX_CONCURRENT_CHECKS = 16
-"""Concurrent checks that send requests."""
+"""Maximum number of checks that send requests to servers at the same time."""
 
 
 class CheckKind(Enum):
-    """Purpose of a check."""
+    """The question that a background check answers."""
 
     SOURCE = "is the file still the one that another task downloaded?"
     SERVERS = "are the servers reachable?"
@@ -35,14 +34,17 @@ class CheckKind(Enum):
 
 
 class CheckResult(NamedTuple):
-    """`probe` is None if no server could be asked or none had to be. `connection_error`: see `OriginProbe`."""
+    """The answer of a background check. Each `CheckKind` sets at most one field."""
 
     probe: Probe | None
+    """The server's description of the file; None if no server answered, or if the check didn't ask one."""
     connection_error: str = ""
+    """A message if none of the task's servers accepts a connection; else empty."""
     document: Document | None = None
+    """The torrent or Metalink that a majority of the nodes has stored."""
 
 
-class DecryptingOriginProbe:
+class DecryptingOriginProbe(OriginProbe):
     """An `OriginProbe` that decrypts the credentials of a task before it asks its servers."""
 
     def __init__(self, origin_probe: OriginProbe, credentials: CredentialStore) -> None:
@@ -61,7 +63,10 @@ class DecryptingOriginProbe:
 
 
 class BackgroundChecks:
-    """Slow checks that the worker doesn't wait for: one per task and purpose. A result is kept until it is taken."""
+    """Runs slow checks without making the worker wait, and keeps each result until the worker fetches it.
+
+    There is at most one check of each kind for an attempt of a task.
+    """
 
     def __init__(
         self,
@@ -76,6 +81,7 @@ class BackgroundChecks:
         self._storage = storage
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
+        """The checks that are running or whose results wait, by kind, task id and attempt."""
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._on_answer = on_answer
 
@@ -86,12 +92,18 @@ class BackgroundChecks:
         self._group = group
 
     def result(self, kind: CheckKind, task: Task, request: PublishRequest | None = None) -> CheckResult | None:
-        """Return the result once, and None until it is there. The first call starts the check. Raises the check's
-        error if it was unexpected. `request`: what to flush to the disk."""
+        """Return the result of a check, or None while it is still running. The first call starts the check.
+
+        A result is returned only once; the next call starts a new check. If the check ended with an unexpected error, that
+        error is raised here. For `CheckKind.DISK`, `request` names the files to flush.
+        """
         return self._take(kind, task, lambda: self._run_check(kind, task, request))
 
     def stored_document(self, task: Task, store: Callable[[], Awaitable[Document]]) -> Document | None:
-        """Like `result`, for `store`, and with all its errors. The result is kept until the task has a document."""
+        """Run `store` in the background, and return the stored document, or None while `store` is still running.
+
+        Any error of `store` is raised here. The result can be fetched repeatedly until the task has a `linked_document`.
+        """
 
         async def run() -> CheckResult | Exception:
             try:
@@ -110,10 +122,14 @@ class BackgroundChecks:
         *,
         keep: bool = False,
     ) -> CheckResult | None:
+        """Start `run` unless this check exists already, and return its result once it has ended.
+
+        The ended check is forgotten, unless it has succeeded and `keep` is set.
+        """
         key = (kind, task.id, task.attempt)
         check = self._running.get(key)
         if check is None:
-            assert self._group is not None  # the worker runs
+            assert self._group is not None  # The worker has called `attach`.
             check = self._running[key] = self._group.create_task(run())
             check.add_done_callback(lambda _: self._on_answer())
         if not check.done():
@@ -126,7 +142,7 @@ class BackgroundChecks:
         return answer
 
     def keep_only(self, wanted: Collection[tuple[str, int]]) -> None:
-        """Cancel the checks of all other tasks and attempts."""
+        """Cancel all checks except those of the `wanted` pairs of task id and attempt."""
         for kind, task_id, attempt in list(self._running):
             if (task_id, attempt) not in wanted:
                 self._running.pop((kind, task_id, attempt)).cancel()
@@ -147,7 +163,7 @@ class BackgroundChecks:
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
         except Exception as error:
-            return error  # raised here, it would end the task group with all other checks
+            return error  # If the error were raised here, it would end the task group with all other checks.
 
 
 def is_up_to_date(source: Task | None, probe: Probe) -> bool:

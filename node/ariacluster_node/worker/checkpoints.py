@@ -13,27 +13,36 @@ from ariacluster_node.worker.reconcile import Action, RemoveDownload, ReportFail
 
 log = structlog.get_logger()
 
-FIRST_AFTER_S, INTERVAL_S = 10.0, 60.0
-"""A running download gets checkpoints, too, because its node may crash. Most downloads end before their first one."""
+FIRST_AFTER_S = 10.0
+"""Seconds until a running download gets its first checkpoint. Most downloads end sooner, and need no log entry."""
+
+INTERVAL_S = 60.0
+"""Seconds between the checkpoints of a running download, which needs them because its node may crash."""
 
 TIMEOUT_S = 1.0
-"""Downloads must stop even if the leader doesn't answer."""
+"""Seconds to wait for checkpoints to be committed. Downloads must stop even if the leader doesn't answer."""
 
 
 class Checkpoints:
+    """Writes the progress of this node's downloads to the log: periodically, and just before a download stops."""
+
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._due: dict[str, float] = {}
-        """The time of the next checkpoint of each download that has bytes."""
+        """When the next checkpoint is due (monotonic seconds), for each download that has made progress, by GID."""
 
     async def save(self, downloads: Mapping[str, Download], plan: Sequence[Action], now: float) -> None:
-        """Record the downloads that the plan is about to end, and those that are due at `now` (monotonic, s)."""
+        """Record the progress of the downloads that `plan` is about to stop, and of those whose checkpoint is due.
+
+        `now` is in monotonic seconds.
+        """
         begun = (
             gid for gid, known in downloads.items() if known.completed or known.completed_files or known.failed_files
         )
         self._due = {gid: self._due.get(gid, now + FIRST_AFTER_S) for gid in begun}
         ending = {task_of(action) for action in plan if isinstance(action, RemoveDownload | ReportFailed)}
-        # A standalone node would have to hand over every task that merely runs.
+        # A node without a leader writes no periodic checkpoints. Each would count as a change of the task, which the node
+        # would have to hand over to the cluster later.
         due = [gid for gid, at in self._due.items() if gid in ending or (at <= now and not self._replica.standalone)]
         self._due.update(dict.fromkeys(due, now + INTERVAL_S))
         if commands := [command for gid in due if (command := self._command(downloads[gid]))]:
@@ -43,6 +52,7 @@ class Checkpoints:
                 log.info("progress not recorded", reason=error.detail)
 
     def _command(self, download: Download) -> SetCheckpoint | None:
+        """Return the command that records the download's progress; None if the progress doesn't count or is unchanged."""
         task, me = self._replica.state.tasks.get(download.gid), self._replica.node_id
         if task is None or download.page or task.progress_node != me:
             return None

@@ -1,4 +1,4 @@
-"""The collaborators that the worker, its `ActionRunner` and its `Completion` share."""
+"""The services that the parts of the worker share, bundled so that they can be passed as one argument."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,6 +18,8 @@ from ariacluster_node.worker.staging_index import StagingIndex
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerContext:
+    """The services that `Worker`, `ActionRunner`, `Completion` and `Seeder` share."""
+
     replica: Replica
     downloader: Downloader
     storage: DownloadStorage
@@ -31,3 +33,4 @@ class WorkerContext:
     wake: WakeEvent
     """Calling this event makes the worker start its next round at once."""
     on_staging_deleted: Callable[[list[str]], None] = lambda _task_ids: None
+    """Called with the ids of tasks after the worker has tried to delete their staging folders."""

@@ -38,28 +38,35 @@ from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, con
 log = structlog.get_logger()
 
 SMALL_FILE_BYTES = 8 * 1024 * 1024
-"""Files up to this size are synced within the round, because that is quick. Larger ones are synced in the background."""
+"""Files up to this size are flushed to disk while the worker waits. Larger ones are flushed in the background."""
 
 CLAIM_TIMEOUT_S = 2.0
-"""A commit takes milliseconds. If it takes this long, the node is probably cut off, and publishes its files anyway."""
+"""Seconds to wait for the cluster to record that a finished download has started here; see `Completion._claim`.
+
+A commit takes milliseconds. If it takes this long, the node is probably cut off, and publishes its files anyway.
+"""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 300.0
 """Seconds until a failed publication is tried again. The pause doubles each time."""
 
 AVERAGING_S = 2.0
-"""Time constant of the moving average, in seconds. As long as `placement.PREFETCH_S`, so that each completion lets a node
-prefetch one more task, as in TCP's slow start."""
+"""Time constant in seconds of the moving average in `CompletionRate`.
+
+It equals `placement.PREFETCH_S`, so that each completion lets a node prefetch one more task, as in TCP's slow start.
+"""
 
 
 class Postponed(NamedTuple):
-    """When to try a publication again (loop time, s), and the pause after its next failure."""
+    """The retry schedule of a complete download that could not be published."""
 
     due: float
+    """When to try again, in seconds of loop time."""
     backoff: Backoff
+    """Provides the pause after the next failure."""
 
 
 class Completion:
-    """Carries out the worker's actions for finished downloads. Remembers only which publications failed."""
+    """Publishes finished downloads and reports them. Its only state is the retry schedule of failed publications."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._replica = context.replica
@@ -76,10 +83,13 @@ class Completion:
             del self._postponed[task_id]
 
     async def publish(self, actions: Sequence[PublishFiles]) -> list[Outcome]:
-        """Publish complete downloads. Large files are flushed to disk in the background first, which can take many
-        seconds."""
+        """Move complete downloads into the download folder, and return the outcome of each action.
+
+        Large files are first flushed to disk in the background, which can take many seconds. Their outcome is empty until a
+        later call publishes them.
+        """
         claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
-        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._objection(task)}
+        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_problem(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         requests = [self._request(task, content_hash(task.spec)) for task in tasks]
         receipts = await self._storage.publish_all(requests)
@@ -93,9 +103,10 @@ class Completion:
         outcomes: dict[str, Outcome] = pages
         for task, receipt in zip(tasks, receipts, strict=True):
             if isinstance(receipt, Unavailable):
-                outcomes[task.id] = (
-                    receipt if faulty else removal_errors[task.id] or self._postpone(task, receipt.message)
-                )
+                if faulty:
+                    outcomes[task.id] = receipt
+                else:
+                    outcomes[task.id] = removal_errors[task.id] or self._postpone(task, receipt.message)
                 continue
             self._postponed.pop(task.id, None)
             self._staging.entries[task.id] = StagingFolder(receipt)
@@ -105,8 +116,11 @@ class Completion:
         return [outcomes.get(action.task.id, []) for action in actions]
 
     async def _claim(self, tasks: list[Task]) -> list[Task]:
-        """Report the start of downloads that finished at once, and leave out those that the leader has moved meanwhile: it
-        sees them as not started, and two nodes would publish the file. Without a leader, all are published."""
+        """Return the tasks that this node may publish, after reporting the start of those that are still `queued`.
+
+        A quick download can finish before its start is reported. The leader may then move the task, and two nodes would
+        publish the file. So tasks that have been moved meanwhile are left out. Without a leader, all tasks are returned.
+        """
         replica = self._replica
         queued = [task for task in tasks if task.state is TaskState.QUEUED and task.node == replica.node_id]
         if queued and len(replica.state.members) > 1 and replica.status and replica.status.leader:
@@ -117,11 +131,12 @@ class Completion:
         return [task for task in tasks if task.id not in moved]
 
     def _request(self, task: Task, content: int) -> PublishRequest:
+        """Build the request to publish the task's files. `content` is the `content_hash` to store with them."""
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
-        # A small download ends before its Metalink is recorded.
+        # `download.document` counts, too, because a small download can end before its Metalink is recorded in the task.
         if task.spec.from_rpc and (task.linked_document or (download and download.document)):
-            name = ""  # for aria2, `out` names the torrent or Metalink behind a link, not its content
+            name = ""  # For aria2 clients, `out` names the torrent or Metalink behind a link, not its content.
         return PublishRequest(
             task.id,
             task.attempt,
@@ -136,45 +151,55 @@ class Completion:
         )
 
     def _naming(self, task: Task) -> Naming:
+        """Return the rules for name conflicts, which depend on whether the files stay here or are delivered elsewhere."""
         members = self._replica.state.members
         me = members.get(self._replica.node_id)
         stays = not task.spec.deliver_to or (me is not None and me.folder in target_folders(task, folders_of(members)))
         return naming_of(task, is_destination=stays, is_temporary=not stays)
 
     def _seeds(self, task: Task) -> bool:
+        """Return whether the task is a torrent that is seeding already or will seed after it is published."""
         download = self._aria2.downloads.get(task.id)
         return (download is not None and download.seeding) or will_seed(task, is_seeding=False)
 
-    def _objection(self, task: Task) -> str:
+    def _page_problem(self, task: Task) -> str:
         """Return a message if the download seems to be a page that the user doesn't want; empty if it may be published."""
         download = self._aria2.downloads.get(task.id)
         return page_message(task, download.page, download.is_index, download.obstacle) if download else ""
 
     async def _reject_page(self, task: Task) -> list[Command]:
-        """Fail the attempt, but leave its file as the complete download of the task with `keep-page`. If the user sets that
-        option, the file is published like any other; a new attempt without it deletes the file."""
+        """Fail an attempt that has downloaded an unwanted web page, but keep the page in the staging folder.
+
+        The page is marked as the complete download that the task would have with the option `keep-page`. If the user sets
+        that option, the file is published like any other. A new attempt without the option deletes the file.
+        """
         kept = content_hash(msgspec.structs.replace(task.spec, options=keeping_page(task.spec.options)))
         await self._storage.sync(self._request(task, kept)._replace(dir=""))
         self._staging.entries[task.id] = StagingFolder(None, content_hash=kept)
-        return _keeping_data(task, got_web_page(task, self._objection(task)))
+        return _keeping_data(task, got_web_page(task, self._page_problem(task)))
 
     def _is_due(self, task: Task) -> bool:
         """Return whether the task can be published now: not within the pause after a failed try."""
         return task.id not in self._postponed or self._postponed[task.id].due <= loop_time()
 
     def _is_ready(self, task: Task) -> bool:
+        """Return whether the task's files can be published without a long wait. If not, start flushing them to disk."""
         download = self._aria2.downloads.get(task.id)
         is_small = download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec)
-        # A seed may have to be copied, and a file that is overwritten may have to be read.
+        # Even a small download may be slow to publish: a torrent that seeds may have to be copied, and a file that is
+        # overwritten may have to be read.
         if is_small and not (self._seeds(task) or self._naming(task).overwrites):
             return True
-        if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
+        # Marking the folder as complete gets it published even if the attempt ends meanwhile.
+        if task.id in self._staging.entries:
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
         return self._checks.result(CheckKind.DISK, task, self._request(task, content_hash(task.spec))) is not None
 
     def _postpone(self, task: Task, reason: str) -> list[Command]:
-        """Keep the complete files and publish them later. The attempt fails, so that the state has the reason and the
-        slot is free."""
+        """Schedule another try to publish the task's files, and return the commands that fail the current attempt.
+
+        The complete files are kept. The attempt fails so that users see the reason, and so that its slot is free.
+        """
         before = self._postponed.get(task.id)
         backoff = before.backoff if before else Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
         pause = backoff.next_delay()
@@ -187,11 +212,15 @@ class Completion:
         return _keeping_data(task, attempt_failed(task, IO_ERROR, reason))
 
     async def report(self, actions: Sequence[ReportCompleted]) -> list[Outcome]:
+        """Return the commands that complete tasks whose files are published already, as one outcome for each action."""
         return [await outcome_of(self._finish(action)) for action in actions]
 
     async def _finish(self, action: ReportCompleted) -> list[Command]:
-        """Report a published task. Files of an attempt that has ended count only if they are unchanged: another node
-        may be stopped because of them, or the task may be waiting to replace them."""
+        """Return the command that completes a task whose files are published; nothing if these files no longer count.
+
+        Files of an attempt that has ended count only if they are unchanged. Another node may be stopped because of them, or
+        the task may be waiting to replace them.
+        """
         task, receipt = action
         is_latest = receipt.attempt == task.attempt and task.node == self._replica.node_id
         if not ((is_latest and task.assigned_to) or await self._storage.is_intact(task.id)):
@@ -205,16 +234,18 @@ class Completion:
 
 
 def _keeping_data(task: Task, failure: Command) -> list[Command]:
-    """Return the commands that report a failure. Only a task that has started keeps its staging folder."""
+    """Return `failure`, preceded by `Start` if the task is still queued: only a started task keeps its staging folder."""
     return [Start(task.id, task.attempt), failure] if task.state is TaskState.QUEUED else [failure]
 
 
 class CompletionRate(NamedTuple):
-    """Exponential moving average of completed tasks per second. `at`: monotonic time of the last update (seconds)."""
+    """Exponential moving average of the number of tasks that this node completes per second."""
 
     rate: float = 0.0
     at: float = 0.0
+    """The time of the last update, in monotonic seconds."""
 
     def updated(self, ended: int, now: float) -> "CompletionRate":
         """Return the rate after `ended` more completions."""
-        return CompletionRate(self.rate * math.exp(-max(0.0, now - self.at) / AVERAGING_S) + ended / AVERAGING_S, now)
+        decay = math.exp(-max(0.0, now - self.at) / AVERAGING_S)
+        return CompletionRate(self.rate * decay + ended / AVERAGING_S, now)

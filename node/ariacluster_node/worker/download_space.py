@@ -14,6 +14,8 @@ from ariacluster_node.worker.attempt_results import file_info_command, filled_di
 
 
 class _Refusal(NamedTuple):
+    """A reservation of disk space that was refused for one attempt of a task."""
+
     attempt: int
     error: NoRoom
     size: int
@@ -21,7 +23,11 @@ class _Refusal(NamedTuple):
 
 
 class DownloadSpace:
-    """A size can be known from the task, from aria2's status, or from a response that the gateway is about to pass on."""
+    """Keeps a reservation of disk space for each download of this node that is not a group.
+
+    A reservation grows as the size becomes known: from the task, from aria2's status, or from a response that the gateway is
+    about to pass on.
+    """
 
     def __init__(self, replica: Replica, files: StoredFiles) -> None:
         self._replica = replica
@@ -32,9 +38,10 @@ class DownloadSpace:
     async def reconcile(
         self, tasks: Sequence[Task], downloads: Mapping[str, Download], complete: Collection[str]
     ) -> dict[str, list[Command]]:
-        """Reserve the space for the assigned `tasks`, except those whose ids are `complete`, and release that of all others.
+        """Reserve disk space for the assigned `tasks`, and release the space of all other tasks.
 
-        Return the commands for the tasks that don't fit, by id. These must not run.
+        `complete` has the ids of tasks that have finished downloading, and need no reservation. The result has the commands
+        for the tasks that don't fit, by task id. Those tasks must not run.
         """
         writing = {task.id: task for task in tasks if _writes(task, downloads.get(task.id)) and task.id not in complete}
         for task_id in self._reservations.keys() - writing.keys():
@@ -57,18 +64,25 @@ class DownloadSpace:
         }
 
     async def reserve(self, task: Task, size: int, is_known: bool) -> None:
-        """Implement `Job.reserve`."""
+        """Grow the task's reservation to `size` bytes, or raise `NoRoom`. This implements `Job.reserve`.
+
+        `is_known` tells whether `size` is the final size, and not just a lower bound.
+        """
         if task.id not in self._reservations or size <= self._reservations[task.id].size:
             return
         if error := await asyncio.to_thread(self._grower(task, size, is_known)):
             raise error
 
     def close(self) -> None:
+        """Release all reservations."""
         while self._reservations:
             self._reservations.popitem()[1].close()
 
     def _grower(self, task: Task, size: int, is_known: bool) -> Callable[[], NoRoom | None]:
-        """Return a blocking function that grows the task's reservation, or notes and returns the refusal."""
+        """Return a blocking function that grows the task's reservation to `size` bytes.
+
+        If they don't fit, the function records the refusal and returns the error.
+        """
         reservation = self._reservations[task.id]
 
         def grow() -> NoRoom | None:
@@ -93,18 +107,21 @@ class DownloadSpace:
         return size, True
 
     def _commands(self, task: Task, refusal: _Refusal) -> list[Command]:
+        """Return the commands for a task that doesn't fit: it goes back to the leader, or fails if it has filled the disk."""
         error, size = refusal.error, refusal.size
         if size and not task.size:
-            # The leader must not send it back here just because of its first bytes.
+            # The size is recorded and the first bytes are discarded. Otherwise the leader would send the task back to this
+            # node, because its partial data is here.
             return [file_info_command(task, size), waits_for_room(task, error, size, discard=True)]
         if size:
             return [waits_for_room(task, error, error.needed)]
-        own = self._reservations[task.id].arrived
-        is_to_blame = own > -error.available and own > 0
-        is_largest = all(own >= other.size for task_id, other in self._reservations.items() if task_id != task.id)
+        # The size is unknown. The task fails only if its bytes explain the lack of space, and no other task has reserved more.
+        arrived = self._reservations[task.id].arrived
+        is_to_blame = arrived > -error.available and arrived > 0
+        is_largest = all(arrived >= other.size for task_id, other in self._reservations.items() if task_id != task.id)
         if is_to_blame and is_largest:
-            return [filled_disk(task, own)]
-        return [waits_for_room(task, error, 2 * (own + error.needed), discard=True)]
+            return [filled_disk(task, arrived)]
+        return [waits_for_room(task, error, 2 * (arrived + error.needed), discard=True)]
 
 
 def _writes(task: Task, download: Download | None) -> bool:

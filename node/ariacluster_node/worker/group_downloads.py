@@ -1,4 +1,4 @@
-"""Show each group to the worker as one download, so that it starts, stops and reports it like any other."""
+"""Present each group to the worker as a single download, so that the worker starts, stops and reports it like any other."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -16,8 +16,11 @@ from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, OriginContext
 from ariacluster_node.worker.group_run import GroupRun
 
 
-class GroupDownloads:
-    """Implement `Downloader`. It runs groups itself, passes other jobs on to `aria2`, and hides the files of groups there."""
+class GroupDownloads(Downloader):
+    """A `Downloader` that runs groups itself, and passes all other jobs on to aria2.
+
+    Groups use aria2 for their large files. Those downloads are hidden from the worker.
+    """
 
     def __init__(
         self,
@@ -34,15 +37,19 @@ class GroupDownloads:
             aria2, small_files, storage, lambda: transfers.replica.state.settings, self._notify
         )
         self._runs: dict[str, GroupRun] = {}
+        """The groups that have been added, by task id, in the order in which they get a slot."""
         self._started: dict[str, asyncio.Task[None]] = {}
-        """The runs that have got a slot."""
-        self._aria2_users = 0
-        """The active downloads of other tasks."""
-        self._limits = self._aria2_limits = Aria2Limits(slots=0)
+        """The asyncio task of each group that has been started, by task id."""
+        self._single_download_count = 0
+        """The number of active downloads in aria2 that don't belong to a group."""
+        self._limits = Aria2Limits(slots=0)
+        """The limits of the whole node, as the worker has set them."""
+        self._aria2_limits = self._limits
+        """The part of those limits that aria2 was last given."""
         self._callbacks: list[Callable[[], None]] = []
 
     async def run(self) -> None:
-        """Stop all groups when cancelled, because nothing else would end their work."""
+        """Wait until cancelled, and then stop all groups, because nothing else would end their work."""
         try:
             await asyncio.Event().wait()
         finally:
@@ -113,14 +120,14 @@ class GroupDownloads:
         downloads = {gid: download for gid, download in polled.items() if not gid.startswith(FILE_GID_PREFIX)}
         active = sum(download.status == "active" for download in downloads.values())
         for gid, run in self._runs.items():
-            # A program waits for the files of the mirror, so these need no slot.
+            # Groups of the Hugging Face mirror start without a free slot, because a program is waiting for their files.
             if gid not in self._started and (run.origin.is_mirrored or self._has_free_slot(active)):
                 self._started[gid] = asyncio.create_task(run.run())
                 self._started[gid].add_done_callback(lambda _: self._notify())
             run.wake()
             downloads[gid] = run.status() if gid in self._started else Download(gid=gid, status="waiting")
-        self._aria2_users = active
-        with suppress(Unavailable):  # They apply when aria2 is back.
+        self._single_download_count = active
+        with suppress(Unavailable):  # If aria2 is down, it gets the limits when it is back.
             await self._share_limits()
         return downloads
 
@@ -134,12 +141,16 @@ class GroupDownloads:
         await self._share_limits()
 
     async def _share_limits(self) -> None:
-        """Give each group one of the slots, whatever it runs in aria2, and its small files a part of the speed limit."""
+        """Divide the node's slots and its download limit between aria2 and the groups.
+
+        A group takes one slot, however many of its large files aria2 is downloading. Its small files together get the same
+        share of the speed limit as one download in aria2.
+        """
         origins = [run.origin for run in self._runs.values()]
         large_files = sum(len(origin.large_files) for origin in origins)
         small_users = sum(bool(origin.requests) for origin in origins)
         limit = self._limits.download_limit
-        share = max(1, limit // max(1, self._aria2_users + large_files + small_users)) if limit else 0
+        share = max(1, limit // max(1, self._single_download_count + large_files + small_users)) if limit else 0
         for origin in origins:
             origin.node_limit = share
         taken_slots = sum(not origin.is_mirrored for origin in origins)
@@ -153,14 +164,15 @@ class GroupDownloads:
             await self._aria2.set_limits(limits)
 
     async def detail(self, gid: str) -> Detail | None:
-        task_id, _, number = gid.partition("/")  # See `file_gid`.
+        task_id, _, number = gid.partition("/")  # One file of a group has the GID `TASK_ID/NUMBER`; see `file_gid`.
         if (run := self._runs.get(task_id)) is None:
             return None if number else await self._aria2.detail(gid)
         return await (run.origin.file_detail(int(number)) if number else run.origin.detail())
 
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         task_id, _, number = gid.partition("/")
-        if number and task_id in self._runs:  # aria2 knows the file by its path in its own folder.
+        # aria2 knows a group's file under another GID, and by its path within the file's own staging subfolder.
+        if number and task_id in self._runs:
             gid, path = self._runs[task_id].origin.gid_of(int(number)), path.partition("/")[2]
         return self._aria2.read(gid, path, start, stop)
 

@@ -1,7 +1,7 @@
-"""Download the files of a group from their servers: small ones with the node's own client, the others with aria2.
+"""Download the files of a group from their servers: small files with the node's own HTTP client, and the rest with aria2.
 
-Each file is tried again by the rules of `retry`. A server that is busy or unreachable is not: after a few such files, its
-others are held until the next attempt of the task.
+A failed file is retried by the rules of `state/retry.py`, unless its server is busy or unreachable. After a few such failures
+the server is put "on hold": its other files are not requested until the next attempt of the task.
 """
 
 import asyncio
@@ -42,36 +42,45 @@ from ariacluster_node.tasks.listings import file_spec
 from ariacluster_node.worker.attempt_results import download_failed, page_message
 
 MAX_LARGE_FILES = 4
-"""Files that aria2 downloads at a time. Each may have several connections."""
+"""Maximum number of a group's files that aria2 downloads at a time. Each may have several connections."""
 
 MAX_MIRRORED_FILES = 64
-"""The same for a download of the mirror. A program waits for each of its files, and asks for eight at a time."""
+"""Replaces `MAX_LARGE_FILES` for a group that the Hugging Face mirror has added.
+
+A program is waiting for each file of such a group, and asks for eight at a time.
+"""
 
 MAX_REQUESTS = 64
-"""Requests for small files over all servers of a named list. Each may hold a file in memory."""
+"""Maximum number of concurrent requests for a group's small files, over all its servers. Each may hold a file in memory."""
 
 MAX_OPEN_FILES = 512
-"""Files that are being fetched, or wait for a connection or their next try."""
+"""Maximum number of a group's files in progress: being fetched, or waiting for a connection or for their next try."""
 
 FAILURES_TO_HOLD = 16
-"""Files in a row that must find their server busy, unreachable or locked before its other files are held."""
+"""After this many files in a row find their server busy, unreachable or refusing the login, no more are requested there."""
 
 MAX_HUB_HTTP_BYTES = 50 * 10**9
-"""Hugging Face's own client doesn't try HTTP for a larger file. Some of them work, and others get status 400."""
+"""The size above which Hugging Face may refuse to send a file over HTTP, with status 400.
+
+Its own client doesn't try HTTP for such files, although some of them work.
+"""
 
 FILE_GID_PREFIX = "f11e0f11e0"
-"""Tells the files of groups from tasks in aria2, also while they are being added or removed. Task ids are random."""
+"""The start of the aria2 GIDs that are used for files of groups.
+
+It tells these downloads from tasks, whose ids are random, even while they are being added or removed.
+"""
 
 _FILE_NUMBERS = itertools.count()
 
 _SPEED_LIMIT = "max-download-limit"
 
 _LOST = Download(gid="", status="error", error_code=retry.UNKNOWN_ERROR, error_message="failure.aria2_stopped")
-"""Stands in for a download that a restarted aria2 no longer has. This error makes the file resume."""
+"""The status used for a file that aria2 no longer has after a restart. Its error makes the file resume on the next try."""
 
 
 class Held(Exception):
-    """A file was not requested, because `error` concerns its whole server."""
+    """Raised for a file that was not requested, because its server is on hold after `error`."""
 
     def __init__(self, error: GatewayError) -> None:
         super().__init__(error.message)
@@ -79,11 +88,14 @@ class Held(Exception):
 
 
 class Downloaded(NamedTuple):
-    """A complete file, in memory or synced to the staging folder. Other fields as in `SmallFile`."""
+    """A completely downloaded file of a group that has not been published yet."""
 
     content: bytes | Path
+    """The bytes of a small file, or the path of a large one that is flushed to the staging folder."""
     validator: str = ""
+    """The ETag or Last-Modified of the response; empty if there was none."""
     modified: int = 0
+    """The modification time for a small file, as in `SmallFile.modified`."""
 
 
 @dataclass(frozen=True)
@@ -95,15 +107,15 @@ class OriginContext:
     storage: DownloadStorage
     settings: Callable[[], ClusterSettings]
     on_change: Callable[[], None]
-    """Called when a group needs a poll."""
+    """Called when a group has changed, so that the worker polls the downloads soon."""
 
 
 class _Scopes(NamedTuple):
-    """The keys under which a file can be held."""
+    """The server and the server's folder that a file is in. Either can be put on hold, which stops requests to it."""
 
     server: str
     folder: str
-    """A login may be wrong for only one folder of a server."""
+    """The file's folder on that server. A refused login holds only this folder, because it may be valid for others."""
 
 
 @dataclass
@@ -113,30 +125,33 @@ class _LargeFile:
     number: int
     entry: Entry
     is_resumed: bool
+    """Whether an earlier try has left partial data."""
     status: Download | None = None
+    """aria2's status at the last poll; None before the first one."""
     speed_limit: int = 0
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class GroupOrigin:
-    """Downloads for one attempt, which `job` describes."""
+    """Downloads the files of a group from their servers, for one attempt of the group."""
 
     def __init__(self, context: OriginContext, job: Job, reserve: Callable[[int, int, bool], Awaitable[None]]) -> None:
         """`reserve` claims disk space for a large file. It gets the file's number, then the arguments of `Job.reserve`."""
         assert job.group is not None
         self.large_files: dict[str, _LargeFile] = {}
-        """By their GID in aria2."""
+        """The files that aria2 is downloading now, by their GID in aria2."""
         self.unpublished_bytes = 0
-        """Bytes of files that are under way or have been returned. The caller subtracts those that it has published."""
+        """Bytes that are downloaded but not published yet. The caller subtracts the size of each file that it publishes."""
         self.uncounted_bytes = 0
-        """Bytes that this node has not fetched now, because a relay or an earlier attempt has."""
+        """Bytes that don't count as this node's traffic, because a relay or an earlier attempt has fetched them."""
         self.node_limit = 0
         """The group's part of the node's speed limit for small files, in bytes/s; 0 for none."""
         self.requests = 0
-        """Requests for small files that are under way."""
+        """The number of requests for small files that are in progress."""
         self.options: Mapping[str, str] = live_options(job.group.spec.options)
+        """The group's current values of the aria2 options that can change while it runs."""
         self.received = SpeedMeter()
-        """Measures small files."""
+        """Measures the speed at which small files arrive."""
         self._context = context
         self._job = job
         self._reserve = reserve
@@ -150,19 +165,22 @@ class GroupOrigin:
         self._connection_slots: dict[str, asyncio.Semaphore | None] = {}
         self._clients: dict[str, SmallFileClient] = {}
         self._failures: Counter[str] = Counter()
+        """The number of refusals in a row, by server or folder (`_Scopes`)."""
         self._holds: dict[str, GatewayError] = {}
+        """The servers and folders that get no more requests in this attempt, each with the error that caused this."""
 
     @property
     def speed(self) -> int:
-        """Bytes per second."""
+        """The download speed of all small and large files together, in bytes per second."""
         return self.received.speed + sum(file.status.speed for file in self.large_files.values() if file.status)
 
     @property
     def connections(self) -> int:
+        """The number of connections in use for small and large files together."""
         return self.requests + sum(file.status.connections for file in self.large_files.values() if file.status)
 
     async def detail(self) -> Detail:
-        """Return the details of the large files that are under way, as those of one download."""
+        """Return aria2's details of all large files in progress, combined as if they were one download."""
         files, servers = [], list[tuple[str, int]]()
         nodes: dict[str, tuple[int, int]] = {}
         for gid, file in list(self.large_files.items()):
@@ -177,7 +195,7 @@ class GroupOrigin:
         return Detail(files=tuple(files), servers=tuple(servers), nodes=nodes)
 
     def gid_of(self, number: int) -> str:
-        """Return the GID of a file that aria2 is downloading; else empty."""
+        """Return the aria2 GID of the file with this number; empty unless aria2 is downloading the file."""
         return next((gid for gid, file in self.large_files.items() if file.number == number), "")
 
     async def file_detail(self, number: int) -> Detail | None:
@@ -200,10 +218,14 @@ class GroupOrigin:
         return replace(detail, files=(running,))
 
     async def download(self, number: int, entry: Entry, has_room: asyncio.Event, *, has_failed: bool) -> Downloaded:
-        """Download a file, and try again if that may help. No request starts unless memory `has_room`.
+        """Download one file of the group, and retry it as long as that may help.
 
-        `has_failed`: an earlier attempt has given it up, so its failure says nothing about the server. Raises `GatewayError`
-        and `Held`.
+        Raises `GatewayError` if the file is given up, and `Held` if its server is on hold.
+
+        Args:
+            has_room: Set while there is memory for more small files. Their requests wait for it.
+            has_failed: Whether an earlier attempt has given this file up. If so, another failure says nothing about the
+                server.
         """
         tries: Task | None = None
         origin = origin_of(entry.url)
@@ -225,12 +247,17 @@ class GroupOrigin:
                 return file
 
     def _task_for(self, entry: Entry) -> Task:
-        """Return the file as a task of its own, for the rules that apply to one."""
+        """Return a stand-in task for a single file, so that the retry rules for tasks can be applied to the file."""
         spec = file_spec(self._group.spec, entry)
         return Task(id=self._group.id, spec=spec, seq=0, size=entry.size or 0, created_at=0, updated_at=0)
 
     def _count_refusal(self, scope: str, error: GatewayError, *, is_news: bool) -> None:
-        self._failures[scope] += is_news
+        """Count a refusal by a server or folder, and put it on hold after too many in a row or if it asks to wait.
+
+        `is_news` is False if the file has failed before. Its refusal is not counted then.
+        """
+        if is_news:
+            self._failures[scope] += 1
         is_asked_to_wait = error.retry_after or retry.details_of(error.message).get("status") == "429"
         if is_asked_to_wait or self._failures[scope] >= FAILURES_TO_HOLD:
             self._holds[scope] = error
@@ -241,7 +268,10 @@ class GroupOrigin:
                 raise Held(self._holds[scope])
 
     async def _wait_for_next_try(self, tries: Task, entry: Entry, error: GatewayError) -> Task:
-        """Return `tries` with this failure once the file may be requested again. Raise `GatewayError` if it may not."""
+        """Sleep until a failed file may be requested again. Raises `GatewayError` if the file must be given up.
+
+        `tries` is the file's stand-in task (`_task_for`) with its earlier failures. It is returned with `error` added.
+        """
         fetched = error.fetched if isinstance(error, _Interrupted) else 0
         failure = Failure(
             attempt=0, node="", at=0, kind=error.kind, code=error.code, message=error.message, fetched=fetched
@@ -256,14 +286,17 @@ class GroupOrigin:
         return replace(tries, failures=(*tries.failures, failure), failed_attempts=counted)
 
     def _connection_slot(self, origin: str) -> AbstractAsyncContextManager[object]:
-        """Wait for one of the connections that the limit for this server leaves to the group."""
+        """Return a context manager that waits for and holds one of the connections that the group may have to this server."""
         if origin not in self._connection_slots:
             limit = self._group.connections or self._context.settings().limit_of(origin)
             self._connection_slots[origin] = asyncio.Semaphore(limit) if limit > 0 else None
         return self._connection_slots[origin] or nullcontext()
 
     def _limit_for_each(self) -> int:
-        """Divide the group's speed limit between its large files, and its small ones together."""
+        """Return the share of the group's speed limit for one large file, in bytes/s; 0 for no limit.
+
+        All small files together get one such share, too.
+        """
         try:
             limit = int(aria2_options.size().normalize(self.options.get(_SPEED_LIMIT, "0")))
         except ValueError:
@@ -273,7 +306,10 @@ class GroupOrigin:
     # -- small files ------------------------------------------------------------------------------------------------
 
     async def _fetch_small(self, entry: Entry, scopes: _Scopes, has_room: asyncio.Event) -> Downloaded | None:
-        """Return None if the file is a job for aria2."""
+        """Fetch a small file into memory.
+
+        Return None if the file must be left to aria2, for example because it is too large.
+        """
         if (entry.size or 0) > MAX_SMALL_BYTES:
             return None
         async with (
@@ -295,7 +331,11 @@ class GroupOrigin:
         return Downloaded(file.data, file.validator, file.modified)
 
     def _client_for(self, entry: Entry, origin: str) -> SmallFileClient:
-        """Return the client for a file. A folder has one client, and a named list one for each server and request."""
+        """Return the HTTP client for a small file.
+
+        All files of a folder share one client. A named list has one for each combination of server, headers, options and
+        secrets.
+        """
         spec = self._group.spec
         # A client keeps the cookies that a login has earned, so links share one only if they have the same secrets.
         key = "" if spec.urls else repr((origin, entry.headers, entry.options, secrets_in_link(entry.url)))
@@ -308,7 +348,7 @@ class GroupOrigin:
         return self._clients[key]
 
     def _valid_spec(self, entry: Entry) -> TaskSpec:
-        """Return the request for one file. A listing is untrusted input, like the state."""
+        """Return the validated request for one file, or raise `GatewayError`. A listing is untrusted input, like the state."""
         spec = file_spec(self._group.spec, entry)
         try:
             task_validation.check_before_download(self._group.id, spec)
@@ -321,8 +361,9 @@ class GroupOrigin:
     async def _fetch_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
         """Wait for a slot, and download the file with aria2.
 
-        A busy server may only have had too many connections; FTP servers often allow two. So its refusal costs the group one
-        slot, down to the last. After that, the file queues again as long as others arrive.
+        A server that says it is busy may only have had too many connections; FTP servers often allow two. So each such
+        refusal takes one slot away from the group, until one is left, and the file waits for a slot again. With one slot
+        left, the file is retried only if another file has been completed meanwhile.
         """
         while True:
             done_before, is_slot_lost = self._large_files_done, False
@@ -345,6 +386,7 @@ class GroupOrigin:
                     self._large_slots.release()
 
     async def _run_large(self, number: int, entry: Entry, scopes: _Scopes, tries: Task | None) -> Downloaded:
+        """Make one try to download a file with aria2, unless its staging folder has the complete file already."""
         storage, name = self._context.storage, _folder_of(number, entry)
         task = replace(tries or self._task_for(entry), spec=self._valid_spec(entry))
         async with self._connection_slot(scopes.server):
@@ -390,7 +432,7 @@ class GroupOrigin:
         )
 
     async def _run_job(self, job: Job, file: _LargeFile) -> Download:
-        """Return the download once aria2 has ended it and released its file."""
+        """Add a job to aria2, and return its final status once aria2 has ended it and released its file."""
         aria2 = self._context.aria2
         try:
             [refusal] = await aria2.add_all([job])
@@ -408,15 +450,21 @@ class GroupOrigin:
         return file.status
 
     async def observe(self, downloads: Mapping[str, Download], added: Mapping[str, _LargeFile]) -> None:
-        """Take the result of a poll of aria2. `added`: the `large_files` from before that poll began."""
+        """Update the progress of the large files from a poll of aria2, and adjust their speed limits.
+
+        `added` is a copy of `large_files` from before the poll began. Files that were added later may be missing from
+        `downloads` without being lost.
+        """
         for gid, file in added.items():
             if gid not in self.large_files or file.ended.is_set():
                 continue
             before = file.status or Download(gid=gid, status="waiting")
             status = file.status = downloads.get(gid, _LOST)
             self.unpublished_bytes += status.completed - before.completed
-            is_old = file.is_resumed and not before.completed
-            self.uncounted_bytes += status.completed if is_old else max(0, status.relayed_bytes - before.relayed_bytes)
+            if file.is_resumed and not before.completed:  # The first bytes that aria2 reports are from an earlier try.
+                self.uncounted_bytes += status.completed
+            else:
+                self.uncounted_bytes += max(0, status.relayed_bytes - before.relayed_bytes)
             if status.status in ("complete", "error", "removed"):
                 file.ended.set()
             elif file.speed_limit != (limit := self._limit_for_each()):
@@ -425,12 +473,15 @@ class GroupOrigin:
 
 
 def _folder_of(number: int, entry: Entry) -> str:
-    """Return the name of a large file's folder in the staging folder. Another version must not resume it."""
+    """Return the name of a large file's subfolder in the staging folder.
+
+    The name includes the file's version, so that another version never resumes from the same partial data.
+    """
     return f"{number}-{entry.changed_at}"
 
 
 class _Interrupted(GatewayError):
-    """A large file has failed after `fetched` bytes."""
+    """Raised when aria2's download of a large file has failed after `fetched` bytes."""
 
     def __init__(self, code: int, reason: str, kind: FailureKind, retry_after: int, fetched: int) -> None:
         super().__init__(code, reason, kind=kind, retry_after=retry_after)

@@ -17,16 +17,20 @@ from ariacluster_node.storage.interface import ManifestFile, RowsRequest
 from ariacluster_node.tasks.listings import Listings
 
 MAX_RELATED_PAGES = 10
-"""Larger groups from the same server are not searched for identical files."""
+"""Other groups from the same server are searched for identical files only if their listing has at most this many pages."""
 
 NO_FILE = ManifestFile(name="", size=0, modified=0)
+"""An empty manifest row, used as the template for a file that is not on the disk yet."""
 
 _Choose = Callable[[Mapping[int, ManifestFile]], dict[int, Offer]]
-"""Gets the intact files of another node by their numbers there, and returns those to fetch by their numbers here."""
+"""A function that picks the files to fetch from another node.
+
+It gets that node's intact files by their numbers there, and returns the wanted ones by their numbers in this group.
+"""
 
 
 class GroupPeers:
-    """The other nodes, as a source for one attempt of `group`. The methods raise `Unavailable` if this disk fails."""
+    """Copies files of a running group from other nodes, for one attempt. The methods raise `Unavailable` if this disk fails."""
 
     def __init__(self, context: TransferContext, listings: Listings, group: Task) -> None:
         self.transfer = GroupTransfer(context, group)
@@ -35,12 +39,13 @@ class GroupPeers:
         self._files = context.files
         self._listings = listings
         self._silent_nodes: set[str] = set()
-        """These have failed to answer, and are not asked again in this attempt."""
+        """The ids of the nodes that have failed to answer. They are not asked again in this attempt."""
 
     async def take_originals(self, index: int) -> None:
-        """Replace files of a page by the versions that keepers have had for longer; see `ManifestFile.precedes`.
+        """Replace this node's files of one listing page if a keeper has an earlier download of them with other content.
 
-        A keeper that doesn't answer now asks for another run later, if it has such a file.
+        The earlier download counts; see `ManifestFile.precedes`. A keeper that doesn't answer now asks for another run of the
+        group later, if it has such a file.
         """
         numbers = numbers_of_page(index)
         own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, numbers))
@@ -52,7 +57,7 @@ class GroupPeers:
                 await self._fetch(self._group.id, member, index, partial(_originals, own))
 
     async def take_lacking(self, index: int, lacking: dict[int, Entry]) -> None:
-        """Get those of the `lacking` files of a page that are in the cluster already, and remove them from it."""
+        """Copy the `lacking` files of one listing page that the cluster has already, and remove them from `lacking`."""
 
         def same_entries(theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
             # A node that has synced the group without a leader may have the files under other numbers.
@@ -72,6 +77,7 @@ class GroupPeers:
             await self._take_by_checksum(related, lacking)
 
     async def _take_by_checksum(self, related: Task, lacking: dict[int, Entry]) -> None:
+        """Copy the `lacking` files that another group has with the same checksum, and remove them from `lacking`."""
         assert related.listing is not None
         by_checksum = {entry.checksum: number for number, entry in lacking.items() if entry.checksum}
 
@@ -100,7 +106,10 @@ class GroupPeers:
         return [other for other in small if origins and origins_of(other.spec) == origins]
 
     def _senders(self, source: Task) -> list[Member]:
-        """Return one node of each folder with files of `source`. This folder counts only for the files of other groups."""
+        """Return one node for each download folder that has files of the group `source`.
+
+        This node's folder is included only if `source` is another group than the running one.
+        """
         if self._replica.standalone:
             return []
         by_folder = {member.folder: member for member in senders_of(source, folders_of(self._replica.state.members))}
@@ -109,6 +118,7 @@ class GroupPeers:
         return list(by_folder.values())
 
     async def _take(self, source: Task, index: int, choose: _Choose, lacking: dict[int, Entry]) -> None:
+        """Ask one node after the other for the chosen files of a page of `source`, until none is `lacking` any more."""
         for member in self._senders(source):
             if not lacking:
                 return
@@ -133,6 +143,7 @@ class GroupPeers:
 
 
 def _originals(own: Mapping[int, ManifestFile], theirs: Mapping[int, ManifestFile]) -> dict[int, Offer]:
+    """Return the other node's files that were downloaded earlier than this node's, and have other content."""
     offers = {}
     for number in own.keys() & theirs.keys():
         row, file = own[number], theirs[number]
@@ -143,6 +154,6 @@ def _originals(own: Mapping[int, ManifestFile], theirs: Mapping[int, ManifestFil
 
 
 def row_for(group: Task, entry: Entry, file: ManifestFile) -> ManifestFile:
-    """Return the row that a file gets when the group's current attempt stores it for this entry."""
+    """Return the manifest row that `file` gets when the group's current attempt stores it for this listing entry."""
     name = f"{group.spec.out}/{entry.path}"
     return replace(file, name=name, checksum=entry.checksum or "", changed_at=entry.changed_at, attempt=group.attempt)

@@ -1,6 +1,6 @@
-"""Run one attempt of a group: get the files that this node's folder lacks, and publish them in parts.
+"""Run one attempt of a group: get the files that this node's download folder lacks, and publish them in batches ("parts").
 
-The manifest is the progress, so a new attempt skips what is there. A file comes from another node if one has it, and
+The manifest records which files are there, so a new attempt skips them. A file comes from another node if one has it, and
 otherwise from its server.
 """
 
@@ -34,29 +34,35 @@ from ariacluster_node.worker.group_peers import NO_FILE, GroupPeers, row_for
 log = structlog.get_logger()
 
 PART_FILES, PART_BYTES, PART_S = 1_000, 64_000_000, 1.0
-"""A part is published when it reaches one of these limits. Its files share the fsyncs of the manifest and the folders."""
+"""A batch of downloaded files is published when it reaches this many files, bytes in memory, or seconds.
+
+The files of a batch share the fsyncs of the manifest and the folders.
+"""
 
 
 MAX_PASSES = 4
-"""Passes over the listing, of which the last only looks. A program that takes files away must not cause endless downloads."""
+"""Maximum number of passes over a group's listing in one attempt. The last pass only checks, and fetches nothing.
+
+Without a limit, a program that keeps taking files away would cause endless downloads.
+"""
 
 MAX_NAMED_FILES, MAX_NAMED_CHARS = 3, 60
-"""Limits of the paths in the error of the task."""
+"""How many paths the error message of a group names at most, and how many characters of each."""
 
 _TASK_CODES = (retry.FILE_CHANGED, retry.WHOLE_PAGE, retry.DISK_FULL, retry.IO_ERROR)
-"""Error codes that have special consequences for a whole task."""
+"""Error codes that have special consequences for a whole task. A group must not get them because of one file."""
 
 
 @dataclass
 class _Totals:
-    """Files in the download folder."""
+    """Totals of some of the group's files that are in the download folder."""
 
     files: int = 0
     size: int = 0
     attempt: int = 0
-    """The last one that has downloaded any of them."""
+    """The latest attempt that has downloaded any of the counted files."""
     kept: list[ManifestFile] = field(default_factory=list)
-    """The first rows of each page in whose places the folder has other bytes."""
+    """The first manifest rows of each page whose place is taken by a file with other content, such as a user's edit."""
 
     def add(self, row: ManifestFile) -> None:
         self.files += 1
@@ -66,17 +72,17 @@ class _Totals:
 
 @dataclass
 class _Share:
-    """The part of the group's reservation that belongs to a file, from its request until it is published."""
+    """The part of the group's reserved disk space that belongs to one file, from its request until it is published."""
 
     size: int
     overlap: int
-    """See `GroupSpace`."""
+    """The extra bytes needed while both the file and the old version that it replaces are on the disk; see `GroupSpace`."""
     staged: int = 0
-    """Its bytes in `GroupSpace.staging`."""
+    """The bytes reserved for the file on the staging disk, if the group is on another disk (`GroupSpace.staging`)."""
 
 
 class GroupRun:
-    """The attempt of `group`, whose secrets are decrypted. `origin` fetches files from their servers."""
+    """One attempt of a group on this node. The secrets of `job.group` must be decrypted."""
 
     def __init__(self, context: TransferContext, listings: Listings, origins: OriginContext, job: Job) -> None:
         group = job.group
@@ -94,16 +100,18 @@ class GroupRun:
         self._space = self._transfer.space
         self._shares: dict[int, _Share] = {}
         self._refusal: NoRoom | None = None
+        """Set once the disk has no room for more files, which ends the attempt."""
         self._present = _Totals()
         """The files that the first pass has found in place."""
         self._published = _Totals()
-        """The files that have come from the servers."""
+        """The files that this attempt has downloaded from their servers and published."""
         self._part: dict[int, NewFile] = {}
+        """The downloaded files that wait to be published in the next batch, by number."""
         self._part_bytes = 0
         self._part_errors: dict[int, tuple[ManifestFile, str]] = {}
-        """The wanted rows and the errors of files, which the next part records."""
+        """The files that were given up, by number, each with its manifest row and its error. The next batch records them."""
         self._edited: set[int] = set()
-        """The files that the user has edited here, and that are fetched only for the other keepers."""
+        """The numbers of the files that the user has edited here, and that are fetched only for the other keepers."""
         self._paths_in_error: list[str] = []
         self._failed_files = 0
         self._first_error: GatewayError | None = None
@@ -113,20 +121,21 @@ class GroupRun:
         self._part_has_room.set()
         self._wake_publisher = WakeEvent()
         self._download_count = 0
-        """The files that are being fetched."""
+        """The number of files that are being fetched."""
         self.wake = WakeEvent()
-        """Call it when the group may have got further files."""
+        """Calling this event makes the run check whether files have been added to the group's listing."""
         self._is_fetching = False
         self._outcome = Download(gid=group.id, status="active")
 
     def status(self) -> Download:
-        """Return the attempt as one download."""
+        """Return the progress and outcome of the attempt, in the form of a single aria2 download."""
         known_bytes = self._present.size + self._transfer.completed
         arrived_bytes = known_bytes + self._published.size
         completed = arrived_bytes + self.origin.unpublished_bytes
         files = self._present.files + self._transfer.published_files + self._published.files
         total = self._listing.total_bytes
-        if self._listing.unsized_count:  # The files that have arrived stand for the others.
+        # Some sizes are unknown, so the total is estimated from the average size of the files that have arrived.
+        if self._listing.unsized_count:
             total = max(total, completed, arrived_bytes * self._listing.file_count // files if files else 0)
         return replace(
             self._outcome,
@@ -140,7 +149,7 @@ class GroupRun:
         )
 
     async def run(self) -> None:
-        """Run the attempt. Its outcome is in `status`."""
+        """Run the attempt to its end. Errors are not raised; `status` reports the outcome."""
         try:
             self._outcome = replace(self._outcome, result=await self._get_all(), status="complete")
         except GatewayError as error:
@@ -169,7 +178,10 @@ class GroupRun:
         )
 
     async def _get_all(self) -> Result:
-        """Return the result once a pass has found all files in place. The user may delete early ones meanwhile."""
+        """Pass over the listing until one pass finds all files in place, and return the group's result.
+
+        One pass is not enough, because the user may delete the first files while the last ones are downloaded.
+        """
         await self._space.reserve(self._page)
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
@@ -195,6 +207,7 @@ class GroupRun:
         )
 
     def _incomplete_listing(self) -> GatewayError:
+        """Return the error for a group whose listing lacks entries that could not be read or saved."""
         skipped = self._listing.skipped
         blocking = [entry for entry in skipped.first if entry.is_blocking][:MAX_NAMED_FILES]
         reason = message(
@@ -210,6 +223,7 @@ class GroupRun:
         return GatewayError(retry.UNKNOWN_ERROR, reason, kind=FailureKind.LINK)
 
     def _summary(self, first: GatewayError) -> GatewayError:
+        """Return the error for a group in which some files have failed. `first` is the error of the first of them."""
         reason = message(
             "group.failed_files",
             failed=self._failed_files,
@@ -219,12 +233,16 @@ class GroupRun:
             id=self._group.id,
         )
         code = retry.UNKNOWN_ERROR if first.code in _TASK_CODES else first.code
-        return GatewayError(code, reason, kind=FailureKind.LINK)  # This kind is final, and keeps the partial data.
+        # A failure of the kind `LINK` is not retried, and keeps the partial data.
+        return GatewayError(code, reason, kind=FailureKind.LINK)
 
     # -- one pass ---------------------------------------------------------------------------------------------------
 
     async def _pass(self, found: _Totals, *, may_fetch: bool) -> None:
-        """Count the files that are in place as `found`, and get the others."""
+        """Go through the listing once: add the files that are in place to `found`, and fetch the others.
+
+        Without `may_fetch`, the missing files are given up instead.
+        """
         try:
             async with asyncio.TaskGroup() as downloads:
                 for index in range(len(self._listing.pages)):
@@ -253,7 +271,7 @@ class GroupRun:
         await self._space.reservation.grow_to(
             sum(entry.size or 0 for entry in lacking.values()) - sum(overlaps.values())
         )
-        # A file that has failed before comes last, because its refusal may hold all that follow.
+        # A file that has failed before comes last, because its failure may put the server on hold for all later files.
         for number in sorted(lacking, key=failed_before.__contains__):
             await self._open_files.acquire()
             self._download_count += 1
@@ -262,7 +280,7 @@ class GroupRun:
             downloads.create_task(self._download(number, lacking[number], has_failed=number in failed_before))
 
     async def _follow_listing(self, downloads: asyncio.TaskGroup) -> None:
-        """Start the files that the group gets until all downloads have ended. See `Sync.only_adds`."""
+        """Start the files that are added to the group while it runs (see `Sync.only_adds`), until all downloads have ended."""
         while True:
             current = self._replica.state.tasks.get(self._group.id, self._group)
             is_same_attempt = current.outdated_attempt < current.attempt == self._group.attempt
@@ -274,6 +292,7 @@ class GroupRun:
                 return
 
     async def _start_added_files(self, downloads: asyncio.TaskGroup, listing: StoredListing) -> None:
+        """Switch to a newer listing of the group, and start the files that the previous listing didn't have."""
         before, self._listing = self._listing, listing
         for index, digest in enumerate(listing.pages):
             if digest in before.pages:
@@ -291,9 +310,9 @@ class GroupRun:
             raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_document", kind=FailureKind.UNREACHABLE) from None
 
     async def _lacking(self, index: int, found: _Totals) -> tuple[dict[int, Entry], set[int]]:
-        """Return the entries of a page whose files must be fetched, and the numbers of those that have failed before.
+        """Return the entries of a page whose files must be fetched, and the numbers of the files that have failed before.
 
-        Remove the rows of files that have left the group.
+        Files that are in place are added to `found`. The manifest rows of files that have left the group are removed.
         """
         entries = await self._page(self._listing, index)
         await delete_dropped_files(self._files, self._replica.state.tasks.get(self._group.id, self._group), entries)
@@ -324,6 +343,7 @@ class GroupRun:
         return any(folder != self._files.folder for folder in keepers)
 
     async def _download(self, number: int, entry: Entry, *, has_failed: bool) -> None:
+        """Download one file, and add the file or its error to the next batch. Raises errors that concern the whole node."""
         try:
             file = await self.origin.download(number, entry, self._part_has_room, has_failed=has_failed)
             row = row_for(self._group, entry, replace(NO_FILE, modified=file.modified, validator=file.validator))
@@ -337,7 +357,8 @@ class GroupRun:
         except GatewayError as error:
             if error.kind is FailureKind.NODE and error.code != retry.FILE_SYSTEM_LIMIT:
                 raise
-            if number not in self._edited:  # A keeper that lacks an edited file says so itself.
+            # An edited file is fetched only for other keepers, and they report it themselves if they lack it.
+            if number not in self._edited:
                 self._give_up(number, entry, error)
         else:
             self._part[number] = new
@@ -348,7 +369,7 @@ class GroupRun:
         finally:
             self._open_files.release()
             self._download_count -= 1
-            if self._group.is_mirrored:  # A program waits for this file.
+            if self._group.is_mirrored:  # A client of the Hugging Face mirror is waiting for this file.
                 self._wake_publisher()
                 self.wake()
             if self._space.staging:
@@ -364,6 +385,7 @@ class GroupRun:
             self._failed_files += 1
 
     def _give_up(self, number: int, entry: Entry, error: GatewayError) -> None:
+        """Record that a file has failed. A problem of its server ends the attempt after this pass."""
         self._part_errors[number] = row_for(self._group, entry, NO_FILE), error.message
         if error.kind not in retry.SERVER_PROBLEMS:
             self._count_failure(entry.path, error)
@@ -381,14 +403,14 @@ class GroupRun:
             self._paths_in_error.append(path[-MAX_NAMED_CHARS:])
 
     async def _publish_parts(self) -> None:
-        """Publish one part while the next one fills, until the pass has ended."""
+        """Publish batches of downloaded files until the pass has ended. The next batch fills while one is being published."""
         while self._is_fetching or self._part or self._part_errors:
             if self._is_fetching:
                 await self._wake_publisher.wait(PART_S)
             await self._publish_part()
 
     async def _reserve_file(self, number: int, size: int, _is_announced: bool) -> None:
-        """Reserve the bytes of a large file beyond its listed size. A refusal ends the attempt."""
+        """Reserve disk space for a large file that turns out to have `size` bytes. Raises `NoRoom`, which ends the attempt."""
         share = self._shares[number]
         try:
             await self._space.reservation.add(size - share.size)
@@ -402,7 +424,7 @@ class GroupRun:
         share.size = max(share.size, size)
 
     async def _fitting(self, part: dict[int, NewFile]) -> dict[int, NewFile]:
-        """Return the files that the disk has room for. Those of unknown size have no reservation yet."""
+        """Return the files of a batch that the disk has room for, and reserve the space of those whose size wasn't listed."""
         unreserved = {number: max(0, file.row.size - self._shares[number].size) for number, file in part.items()}
         room = await self._space.reservation.add_up_to(sum(unreserved.values())) if any(unreserved.values()) else 0
         fitting = {}
@@ -421,6 +443,7 @@ class GroupRun:
         return fitting
 
     async def _publish_part(self) -> None:
+        """Publish the current batch of downloaded files, and record the errors of failed files in the manifest."""
         part, noted = dict(sorted(self._part.items())), self._part_errors
         self._part, self._part_errors = {}, {}
         self._part_bytes = 0

@@ -66,8 +66,10 @@ class HandoffTarget:
 
 
 class HandoffSource:
-    """Offers partial downloads to other nodes. `writes` returns whether this node's aria2 has, or may have, a download
-    of the task."""
+    """The sending end of hand-offs: it offers this node's partial downloads to the nodes that continue them.
+
+    `writes` gets a task's id, and returns whether this node's aria2 may still be writing to the task's files.
+    """
 
     def __init__(self, replica: Replica, storage: DownloadStorage, writes: Callable[[str], bool]) -> None:
         self._replica = replica
@@ -76,11 +78,14 @@ class HandoffSource:
         self._sources: OrderedDict[FilesRef, Source] = OrderedDict()
 
     async def source(self, ref: FilesRef) -> Source:
-        """Return the partial download that the attempt `ref.version` continues. Errors as `PeerClient.fetch_listing`."""
+        """Return the partial download that another node needs for the attempt with the number `ref.version`.
+
+        Raises `NotReady` if the other node should ask again later, and `NotFound` if this node has nothing for that attempt.
+        """
         self._check(ref)
         if ref not in self._sources:
             source = await self._storage.partial_source(ref.task_id)
-            self._check(ref)  # the task may have changed meanwhile
+            self._check(ref)  # The task may have changed during the `await`.
             if source is None:
                 raise NotFound("handoff.no_partial", id=ref.task_id)
             self._sources[ref] = source
@@ -91,9 +96,10 @@ class HandoffSource:
         return self._sources[ref]
 
     def _check(self, ref: FilesRef) -> None:
-        """Raise an error unless that attempt, on another node, is to continue from the files here and nothing writes to
-        them."""
-        task_id, attempt = ref.task_id, int(ref.version) if ref.version.isdecimal() and len(ref.version) < 19 else 0
+        """Raise an error unless the attempt in `ref` is to continue from this node's files, and aria2 has released them."""
+        task_id = ref.task_id
+        is_number = ref.version.isdecimal() and len(ref.version) < 19
+        attempt = int(ref.version) if is_number else 0
         task = self._replica.state.tasks.get(task_id)
         if task is None and task_id in self._replica.state.removed_ids:
             raise NotFound("handoff.removed", id=task_id)

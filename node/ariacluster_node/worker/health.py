@@ -14,33 +14,37 @@ from ariacluster_node.system.machine import Machine
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S = 1.0
-"""Seconds between checks of folder and disk. Rounds can be much more frequent."""
+"""Minimum seconds between checks of the download folder and the disk. The worker's loop can run much more often."""
 
 FULL_DIVISOR = 4
-"""The disk counts as full when less than this fraction (1/4) of the reserved space is free: the node must be able to
-write its log."""
+"""The disk counts as full when its free space falls to the setting `min_free` divided by this number.
+
+All downloads stop then, because the node must still be able to write its log.
+"""
 
 RECOVERY_FACTOR = 1.25
-"""The disk is no longer low when this multiple of the reserved space is free. Without hysteresis, each file that is moved away
-would make room for the next one."""
+"""A disk that was low on space counts as recovered once this multiple of the setting `min_free` is free.
+
+Without this hysteresis, each file that is moved away would make room for the next one.
+"""
 
 EVACUATE_AFTER_S = 5.0
 """Seconds after which a fault moves running downloads to other nodes; restarting aria2 takes less."""
 
 
 class NodeHealth(NamedTuple):
-    """Health of a node.
-
-    `problem`: why it takes no tasks, or empty. `evacuate`: its running tasks should move to other nodes.
-    `full`: no download may write any more. `low`: free space is below the reserve. `since`: when the current
-    fault began (seconds).
-    """
+    """Whether a node can download, judging by its aria2, its download folder and its disk space."""
 
     problem: str = ""
+    """A message that says why the node takes no tasks; empty if it takes them."""
     evacuate: bool = False
+    """Whether the node's running tasks should move to other nodes."""
     full: bool = False
+    """Whether the disk is so full that no download may write any more."""
     low: bool = False
+    """Whether the free space has fallen below the setting `min_free`, and has not recovered yet."""
     since: float | None = None
+    """When the current fault of aria2 or the download folder began, in monotonic seconds; None if there is no fault."""
 
     @property
     def faulty(self) -> bool:
@@ -48,8 +52,14 @@ class NodeHealth(NamedTuple):
         return self.since is not None
 
     def update(self, fault: str, free: int | None, min_free: int, now: float) -> "NodeHealth":
-        """Return the new health. `fault`: the fault of aria2 or of the download folder, as a sentence, or empty.
-        `free`: free disk space in bytes, None if unknown; `min_free` bytes are reserved."""
+        """Return the health that follows from this one and a new measurement.
+
+        Args:
+            fault: A message about the fault of aria2 or of the download folder; empty if there is none.
+            free: The free disk space in bytes; None if it is unknown.
+            min_free: The bytes that should stay free.
+            now: The time in monotonic seconds.
+        """
         low, full = self.low, self.full
         if free is not None:
             low = free < (RECOVERY_FACTOR * min_free if low else min_free)
@@ -57,14 +67,15 @@ class NodeHealth(NamedTuple):
         problem = fault
         if full and not fault:
             problem = message("health.disk", free=format_size(free or 0), size=format_size(min_free))
-        since = None if not fault else now if self.since is None else self.since
+        since = None
+        if fault:
+            since = now if self.since is None else self.since
         persistent = since is not None and now - since >= EVACUATE_AFTER_S
         return NodeHealth(problem, low or full or persistent, full, low, since)
 
 
 class HealthMonitor:
-    """Checks the download folder and the disk. `health` is the result of the last check. `clock` returns monotonic
-    seconds."""
+    """Checks the download folder and the disk, and keeps the result in `health`. `clock` returns monotonic seconds."""
 
     def __init__(self, storage: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
         self.health = NodeHealth()
@@ -81,13 +92,19 @@ class HealthMonitor:
         return not self._problem and not self.health.full
 
     async def check_folder(self, *, after_error: bool = True) -> bool:
-        """Check the folder now, after an error that it may have caused."""
+        """Check the download folder now, and return whether it is usable.
+
+        `after_error` tells the storage that the folder may just have caused an error.
+        """
         self._problem = await self._storage.problem(after_error=after_error)
         return not self._problem
 
     async def check(self, fault: str, settings: ClusterSettings, *, force: bool = False) -> NodeHealth:
-        """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
-        interval."""
+        """Update and return `health`.
+
+        `fault` describes what is wrong with aria2, and is empty if nothing is. The folder and the disk are checked only once
+        per `CHECK_INTERVAL_S`, unless `force` is set.
+        """
         if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
             is_usable = await self.check_folder(after_error=force or bool(self._problem))
             stats = await self._machine.stats()

@@ -26,19 +26,23 @@ log = structlog.get_logger()
 CHECK_INTERVAL_S = 1.0
 
 MAX_WAITING = 100
-"""Incidents that wait for a majority; the oldest ones are dropped."""
+"""Maximum number of incidents that wait for a majority to record them. Beyond that, the oldest are dropped."""
 
 
 class Incident(NamedTuple):
-    """`at`: monotonic seconds, because the incident may be a wrong wall clock."""
+    """An event on this node that has yet to be recorded in the cluster's history."""
 
     kind: Kind
     detail: str
     at: float
+    """When it happened, in monotonic seconds. The wall clock can't be used, because a wrong clock may be the incident."""
 
 
 class Incidents:
-    """Runs on every node, across changes of its cluster."""
+    """Watches this node for problems, such as a crash of aria2 or a wrong clock, and records them in the history.
+
+    This service keeps running when the node changes its cluster.
+    """
 
     def __init__(self, replica: Replica, worker: Worker, downloader: Downloader, clock: ClusterClock) -> None:
         self._replica = replica
@@ -47,6 +51,7 @@ class Incidents:
         self._clock = clock
         self._exit_count = downloader.exit_count
         self._ongoing: set[Kind] = set()
+        """The kinds of the problems that have begun and not ended yet."""
         self._waiting: deque[Incident] = deque(maxlen=MAX_WAITING)
         self._wake = WakeEvent()
         worker.on_problem_change(self._wake)
@@ -67,7 +72,7 @@ class Incidents:
             self._exit_count = self._downloader.exit_count
             self._add(Kind.NODE_ARIA2_CRASHED)
         if not (replica.has_own_tasks and me in replica.state.members):
-            return  # a node that starts has no majority and no settings yet
+            return  # A starting node has no majority and no settings yet, which is not an incident.
         self._track(self._problem(), Kind.NODE_PROBLEM, Kind.NODE_HEALTHY)
         error = self._clock.wrong_clocks(me).get(me)
         self._track(
@@ -75,7 +80,8 @@ class Incidents:
             Kind.NODE_CLOCK_WRONG,
             Kind.NODE_CLOCK_RIGHT,
         )
-        # A learner or a laptop that misses the voters has usually just left them.
+        # Only voters that are not laptops report a lost majority. A learner or a laptop that can't reach the voters has
+        # usually just left their network.
         can_tell = replica.status and me in replica.status.voters and replica.state.members[me].machine != "laptop"
         lost = replica.quorum_lost() if can_tell else ""
         if lost and Kind.MAJORITY_LOST not in self._ongoing:
@@ -89,7 +95,7 @@ class Incidents:
         return "" if self._worker.problem == STARTING else self._worker.problem
 
     def _track(self, problem: str, begins: Kind, ends: Kind) -> None:
-        """Add an incident if the problem has appeared or disappeared."""
+        """Queue the incident `begins` if `problem` has just appeared, or the incident `ends` if it has just become empty."""
         if problem and begins not in self._ongoing:
             self._ongoing.add(begins)
             self._add(begins, problem)
@@ -104,6 +110,7 @@ class Incidents:
         while self._waiting and not self._replica.stale:
             kind, detail, at = self._waiting[0]
             age_ms = round((self._clock.monotonic() - at) * 1000)
-            with suppress(InvalidInput):  # drop it if the log can't store its detail, such as a path that is not UTF-8
+            # An incident is dropped if the log can't store its detail, such as a path that is not UTF-8.
+            with suppress(InvalidInput):
                 await self._replica.change(RecordIncident(kind, self._replica.node_id, detail, age_ms))
             self._waiting.popleft()

@@ -31,7 +31,7 @@ DELETE_RETRY_S = 0.5
 
 
 class IncomingTransfers:
-    """Runs the transfers into staging folders, in the task group given to `attach`. `states` returns their progress."""
+    """Runs the hand-offs and reuses that fill this node's staging folders, in the background, and reports their progress."""
 
     def __init__(
         self,
@@ -75,24 +75,31 @@ class IncomingTransfers:
         }
 
     def _whole_size(self, task_id: str, transfer_bytes: int) -> int:
-        """Return the size of the task's files, 0 if it is unknown. A hand-off carries only the part that is downloaded."""
+        """Return the full size of the task's files in bytes, or 0 if it is unknown.
+
+        For a hand-off, this is more than `transfer_bytes`, because only the downloaded part is transferred.
+        """
         task = self._replica.state.tasks.get(task_id)
         return task.size if task and not task.source else transfer_bytes
 
     def begin(self, task: Task, name: str = "") -> None:
-        """Fetch the file of the task's source, which is to get this `name`, or else its partial download."""
-        assert self._group is not None  # the worker runs
+        """Start a transfer: reuse the file of `task.source` if the task has a source, or else fetch its partial download.
+
+        `name` is the name under which a reused file will be published.
+        """
+        assert self._group is not None  # The worker has called `attach`.
         self._states[task.id] = Transfer(attempt=task.attempt)
         self._work[task.id] = self._group.create_task(self._run(task, name))
 
     async def drop(self, task_id: str) -> None:
-        """Cancel and forget a transfer. It writes no more when this returns."""
+        """Cancel and forget the task's transfer. When this returns, the transfer no longer writes to the disk."""
         if (work := self._work.pop(task_id, None)) is not None:
             work.cancel()
             await asyncio.wait({work})
         self._states.pop(task_id, None)
 
     async def _run(self, task: Task, name: str) -> None:
+        """Run a transfer, and store how it has ended. After an unexpected error, the transfer is forgotten instead."""
         try:
             try:
                 length = await self._fetch(task, name)
@@ -131,7 +138,7 @@ class IncomingTransfers:
             self._running.pop(task.id, None)
 
     async def _delete_partial(self, task_id: str) -> None:
-        """Delete an incomplete transfer, which aria2 can't use. Repeat until that succeeds."""
+        """Delete the files of an incomplete transfer, which aria2 can't use. Retry until that succeeds."""
         while True:
             try:
                 await self._storage.open(task_id, discard_existing=True)

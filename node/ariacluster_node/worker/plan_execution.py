@@ -52,15 +52,19 @@ log = structlog.get_logger()
 
 
 class PlanResult(NamedTuple):
-    """`commands`: the results to report. `error`: the first one that concerns the node or the cluster."""
+    """The results of carrying out one plan of the worker."""
 
     commands: list[Command]
+    """The commands that report the results to the cluster."""
     error: AriaClusterError | None
+    """The first error that stopped an action, such as a missing disk or leader; None if there was none."""
 
 
 class ActionRunner:
-    """Carries out the actions of the worker's plan. Remembers only which downloads were resumed, and which batches
-    have failed."""
+    """Carries out the actions of the worker's plan.
+
+    Its only state is which downloads were resumed, and which batches failed.
+    """
 
     def __init__(self, context: WorkerContext, completion: Completion) -> None:
         self._errors = context.errors
@@ -73,7 +77,7 @@ class ActionRunner:
         self._transfers = context.transfers
         self._resumed: set[str] = set()
         self._suspects: dict[str, float] = {}
-        """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
+        """The tasks of failed batches, each with the loop time until which it runs alone. That reveals the task at fault."""
         self._completion = completion
         self._on_deleted = context.on_staging_deleted
         self._wake_worker = context.wake
@@ -93,7 +97,7 @@ class ActionRunner:
         }
 
     def keep_only(self, wanted: Iterable[str]) -> None:
-        """Forget all tasks except these."""
+        """Forget what is remembered about tasks that are not `wanted`, or whose staging folders are gone."""
         self._resumed.intersection_update(wanted)
         self._completion.forget_deleted()
 
@@ -109,7 +113,10 @@ class ActionRunner:
         return PlanResult(commands, error)
 
     async def _run_chains(self, chains: Sequence[Sequence[Action]]) -> list[Outcome]:
-        """Carry out chains of actions, all with the same sequence of kinds, step by step."""
+        """Carry out the action lists of several tasks in lockstep: all first actions as one batch, then all second ones.
+
+        All lists ("chains") must have the same sequence of action types. A chain ends at its first error.
+        """
         results: list[Outcome] = []
         while chains := [chain for chain in chains if chain and not self._is_paused(chain[0])]:
             outcomes = await self._run_step([chain[0] for chain in chains])
@@ -118,10 +125,11 @@ class ActionRunner:
         return results
 
     def _is_paused(self, action: Action) -> bool:
+        """Return whether this kind of action has recently failed for the task, and must wait before it is tried again."""
         return self._errors.is_paused(task_of(action), type(action).__name__)
 
     async def _run_step(self, step: Sequence[Action]) -> list[Outcome]:
-        """Return the outcomes of actions of one kind; none after an unexpected error."""
+        """Carry out a batch of actions of one type, and return their outcomes. After an unexpected error, the list is empty."""
         kind, task_ids = type(step[0]), [task_of(action) for action in step]
         try:
             outcomes = await self._handlers[kind](step)
@@ -137,7 +145,8 @@ class ActionRunner:
                 log.exception("batch failed", work=kind.__name__, tasks=len(step))
             return []
         for task_id, outcome in zip(task_ids, outcomes, strict=True):
-            # Work that waits for aria2, the disk or a leader is not paused.
+            # Recording an error pauses this work for the task. That must not happen if it only waits for aria2, the disk or a
+            # leader.
             if isinstance(outcome, AriaClusterError) and not isinstance(outcome, Unavailable | UnknownOutcome):
                 self._errors.record(task_id, kind.__name__, outcome)
         return outcomes
@@ -145,8 +154,11 @@ class ActionRunner:
     # -- start --------------------------------------------------------------------------------------------------
 
     async def _add_downloads(self, actions: Sequence[AddDownload]) -> list[Outcome]:
-        """Start the tasks in one batch. Those with a document run separately, as they may have to fetch it from another
-        node."""
+        """Add the tasks to aria2 in one batch.
+
+        Each task with a torrent or Metalink is added separately, because that document may have to be fetched from another
+        node first.
+        """
         plain = [action for action in actions if action.task.document is None]
         parts = [plain, *([action] for action in actions if action.task.document is not None)]
         async with asyncio.TaskGroup() as group:
@@ -155,7 +167,10 @@ class ActionRunner:
         return [outcomes.get(action.task.id, []) for action in actions]
 
     async def _start_downloads(self, actions: Sequence[AddDownload]) -> dict[str, Outcome]:
-        """Start tasks. Those that were reassigned meanwhile are left alone, as another node may be reading their files."""
+        """Prepare the staging folders of the tasks, add the tasks to aria2, and return their outcomes by task id.
+
+        Tasks that have been reassigned meanwhile are skipped, because another node may be reading their files.
+        """
         outcomes: dict[str, Outcome] = {}
         mine = [action for action in actions if self._replica.is_assigned_here(action.task)]
         resumes = {
@@ -188,7 +203,8 @@ class ActionRunner:
         for (task, *_), refusal in zip(ready, errors, strict=True):
             if isinstance(refusal, InvalidInput):
                 outcomes[task.id] = [attempt_failed(task, BAD_OPTION, refusal.message)]
-            elif isinstance(refusal, NotFound):  # no node has its document now; wait as for an unreachable server
+            elif isinstance(refusal, NotFound):
+                # No node can send the task's document now. The task waits as it would for an unreachable server.
                 outcomes[task.id] = [attempt_failed(task, 1, refusal.message, kind=FailureKind.UNREACHABLE)]
             elif refusal is not None:
                 outcomes[task.id] = refusal
@@ -198,7 +214,10 @@ class ActionRunner:
         return outcomes
 
     async def _current_file_name(self, task: Task) -> str | None:
-        """Return the name of the partial file. With a new link or name, aria2 would start a second file."""
+        """Return the name of the partial file of a single-file task; None if there is none.
+
+        aria2 must be given this name, or it would start a second file after the task's link or name has changed.
+        """
         if task.listing or not is_one_file(task.spec):
             return None
         return await self._storage.current_file_name(task.id)
@@ -227,27 +246,32 @@ class ActionRunner:
     def _start_command(self, action: ReportStarted) -> Start:
         task, size = action
         if (download := self._aria2.downloads.get(task.id)) and download.page:
-            size = task.size  # the next attempt needs the expected size to recognize the page again
+            # The download is an error page. The next attempt needs the expected size to recognize the page again.
+            size = task.size
         if task.document is not None:
-            size = max(size, task.size)  # aria2 counts only the started files of a Metalink
+            size = max(size, task.size)  # aria2 counts only the started files of a Metalink.
         return Start(task.id, task.attempt, size)
 
     async def _follow_documents(self, actions: Sequence[FollowDocument]) -> list[Outcome]:
         return [await self._follow_document(action) for action in actions]
 
     async def _follow_document(self, action: FollowDocument) -> Outcome:
+        """Take the next step for a task whose link has led to a torrent or Metalink.
+
+        The document is first stored on a majority of the nodes, then recorded in the task, and then its content is started.
+        """
         task, (file, metadata) = action
         try:
             document = self._checks.stored_document(task, lambda: self._aria2.share_document(file))
         except NoQuorum as error:
-            return error  # the attempt goes on, because its link may work only once
+            return error  # The attempt doesn't fail, because its link may work only once.
         except AriaClusterError as error:
             return [attempt_failed(task, IO_ERROR, error.message)]
         if document is None:
             return []
         if document == task.linked_document:
             return (await self._add_downloads([AddDownload(task, discard_existing=False)]))[0]
-        size = min(file.size, document.size)  # which is limited to what the log can hold
+        size = min(file.size, document.size)  # `document.size` is capped at what the log can hold.
         started = [Start(task.id, task.attempt)] if task.state is TaskState.QUEUED else []
         return [*started, RecordDocument(task.id, task.attempt, document, metadata, size)]
 
@@ -263,13 +287,15 @@ class ActionRunner:
         return [self._start_transfer(action.task) for action in actions]
 
     def _start_transfer(self, task: Task) -> list[Command]:
+        """Start the hand-off or the reuse of a task's data. If its server was last unreachable, check the server first."""
         if task.source:
             return self._start_reuse(task)
         if task.spec.urls and task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
             answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
                 return []
-            if answer.connection_error:  # this node couldn't continue the download either
+            # This node couldn't continue the download either, so a hand-off would be wasted.
+            if answer.connection_error:
                 return [attempt_failed(task, retry.NO_CONNECTION, answer.connection_error)]
         if self._replica.is_assigned_here(task):
             self._transfers.begin(task)
@@ -295,12 +321,16 @@ class ActionRunner:
         return [await self._end_transfer(action.task) for action in actions]
 
     async def _end_transfer(self, task: Task) -> list[Command]:
+        """Return the commands that follow an ended transfer.
+
+        If a reuse has failed, the task downloads from its server instead.
+        """
         if not task.source:
             return [HandoffDone(task.id, task.attempt)]
         if not self._transfers.states()[task.id].succeeded:
             return [UseOrigin(task.id, task.attempt, "failure.copy")]
         await self._transfers.drop(task.id)
-        self._staging.invalidate()  # the next round finds the complete download, and publishes it
+        self._staging.invalidate()  # The next scan finds the complete download, which is then published.
         self._wake_worker()
         return []
 

@@ -23,20 +23,24 @@ from ariacluster_node.storage.interface import Receipt, StagingFolder
 
 
 def content_hash(spec: TaskSpec) -> int:
-    """Return a hash of the fields that decide which files the same links produce."""
+    """Return a hash of the task's checksum and of the options that decide which files its links produce.
+
+    The hash is stored with a complete download, to tell later whether the task still asks for these files.
+    """
     options = start_options(spec.options)
-    # A new link leads to the same file, but not to the same page.
+    # A new link for a task leads to the same file, so links don't count, unless the task keeps a web page: another link would
+    # return another page.
     links = spec.urls if KEEP_PAGE in spec.options else ()
-    # On the disk, 0 stands for no hash.
+    # The hash must not be 0, which stands for "no hash" on the disk.
     return short_hash((spec.checksum, sorted(options.items()), *links)) + 1
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
-    """Progress of a transfer from another node for one attempt, in bytes and bytes per second. `ended`: no more data
-    will come; it has `succeeded` or was given up."""
+    """The progress of a hand-off or a reuse for one attempt of a task, in bytes and bytes per second."""
 
     attempt: int
     ended: bool = False
+    """Whether no more data will come, because the transfer has succeeded or was given up."""
     succeeded: bool = False
     total: int = 0
     """The size of the whole download, of which a hand-off brings only a part."""
@@ -45,10 +49,11 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AddDownload(NamedTuple):
-    """Add the task to aria2, which resumes from the staging folder. `discard_existing`: empty the folder first."""
+    """Add the task to aria2, which resumes from the data in the staging folder."""
 
     task: Task
     discard_existing: bool
+    """Whether to empty the staging folder first, so that the download starts from the beginning."""
 
 
 class RemoveDownload(NamedTuple):
@@ -58,19 +63,19 @@ class RemoveDownload(NamedTuple):
 
 
 class StartTransfer(NamedTuple):
-    """Fetch the partial data, or the file of the task's source, replacing any data in the staging folder."""
+    """Fetch the task's partial data, or the finished file of `Task.source`, from another node into an empty staging folder."""
 
     task: Task
 
 
 class StopTransfer(NamedTuple):
-    """Stop a hand-off that is no longer needed."""
+    """Stop a transfer from another node that is no longer needed."""
 
     task_id: str
 
 
 class ReportTransferred(NamedTuple):
-    """Report that the transfer has ended."""
+    """Report that the transfer of the task's data from another node has ended, successfully or not."""
 
     task: Task
 
@@ -83,7 +88,7 @@ class ReportStarted(NamedTuple):
 
 
 class FollowDocument(NamedTuple):
-    """Store the document that the task's link has led to, record it, and then start its content."""
+    """Store and record the torrent or Metalink that the task's link has led to, and then download its content."""
 
     task: Task
     fetched: FetchedDocument
@@ -97,8 +102,10 @@ class ReportResult(NamedTuple):
 
 
 class PublishFiles(NamedTuple):
-    """The download is complete: write the receipt and move the files to the download folder. The task may be assigned
-    to another node by now."""
+    """Move the files of a complete download into the download folder, and write a receipt that records this.
+
+    The task may be assigned to another node by now.
+    """
 
     task: Task
 
@@ -150,8 +157,11 @@ def task_of(action: Action) -> str:
 
 
 def batch_by_kind(actions: Iterable[Action], alone: Collection[str] = ()) -> list[list[list[Action]]]:
-    """Return the action sequence of each task, grouped by the types of their actions, so that each group can run as a
-    batch. Each task in `alone` gets a group of its own."""
+    """Group the actions into batches that can be carried out together.
+
+    A batch has one list of actions for each of its tasks, and all these lists have the same sequence of action types. Each
+    task whose id is in `alone` gets a batch of its own.
+    """
     chains: dict[str, list[Action]] = {}
     for action in actions:
         chains.setdefault(task_of(action), []).append(action)
@@ -175,14 +185,19 @@ def plan(
     full: bool = False,
     guard: TaskGuard = nullcontext,
 ) -> list[Action]:
-    """Return the next actions for `node`.
+    """Return the actions that bring the downloads and staging folders of `node` in line with its assigned tasks.
 
-    `assigned`: its tasks. `downloads`: aria2's downloads by GID. `attempts`: the attempt for which each
-    of them was added. `staged`: staging folders by task id. `tasks`: all tasks of the cluster, to judge those that are not
-    assigned here. `transfers`: hand-offs from other nodes by task id.
-
-    `held`: tasks that must not be added to aria2 now. `probes`: tasks that test whether a server is back. `full`: the
-    disk is full or the data cap is reached; complete downloads are still published.
+    Args:
+        assigned: The tasks that are assigned to the node.
+        downloads: aria2's downloads by GID, which is the task's id.
+        attempts: The number of the attempt for which each download was added, by GID.
+        staged: The node's staging folders by task id.
+        tasks: All tasks of the cluster, to decide about data of tasks that are not assigned here.
+        transfers: The transfers from other nodes by task id.
+        held: The ids of tasks that must not be added to aria2 now.
+        probes: The ids of tasks that test whether an unreachable server is back.
+        full: Whether the disk is full or the data cap is reached. Complete downloads are still published.
+        guard: Catches an error in the planning of one task, so that the other tasks are still planned.
     """
     actions: list[Action] = []
     wanted: set[str] = set()
@@ -201,7 +216,7 @@ def plan(
             is_published = folder is not None and folder.receipt is not None
             if is_published or download is None or attempts.get(task.id) != task.attempt:
                 if download is not None:
-                    actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted
+                    actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted.
                 if is_published:
                     actions.append(DeleteStaging(task.id))
                 if not full and task.id not in held:
@@ -210,7 +225,7 @@ def plan(
                 actions.append(RemoveDownload(task.id))
             else:
                 actions.extend(_follow(task, download, probes))
-    # These come first: a hand-off and aria2 must not write to the same folder.
+    # Transfers are stopped first, because a transfer and aria2 must not write to the same folder.
     actions[:0] = [StopTransfer(task_id) for task_id in transfers if task_id not in fetching]
     wanted |= {gid for gid, download in downloads.items() if _should_seed(node, download, tasks.get(gid))}
     actions.extend(RemoveDownload(gid) for gid in downloads if gid not in wanted)
@@ -222,7 +237,10 @@ def plan(
 
 
 def corrected_order(downloads: Mapping[str, Download], tasks: Mapping[str, Task]) -> list[str]:
-    """Return the GIDs of the waiting downloads in queue order if aria2 has one before a more urgent one; else nothing."""
+    """Return the GIDs of aria2's waiting downloads in the right order, or an empty list if they need no reordering.
+
+    They need it if a download waits behind a less urgent one.
+    """
     waiting = [
         tasks[gid]
         for gid, download in downloads.items()
@@ -231,7 +249,7 @@ def corrected_order(downloads: Mapping[str, Download], tasks: Mapping[str, Task]
     first: Task | None = None
     for task in reversed(waiting):
         if first and overtakes(first, task):
-            return [one.id for one in sorted(waiting, key=queue_key)]
+            return [queued.id for queued in sorted(waiting, key=queue_key)]
         first = min(first or task, task, key=queue_key)
     return []
 
@@ -239,7 +257,7 @@ def corrected_order(downloads: Mapping[str, Download], tasks: Mapping[str, Task]
 def _fetch(
     task: Task, folder: StagingFolder | None, download: Download | None, transfer: Transfer | None, full: bool
 ) -> Iterable[Action]:
-    """Fetch the partial data before doing anything else with the task."""
+    """Yield the actions for a task that must get its data from another node before aria2 may run it."""
     if transfer is not None and transfer.attempt == task.attempt:
         if transfer.ended:
             yield ReportTransferred(task)
@@ -257,6 +275,7 @@ def _fetch(
 
 
 def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable[Action]:
+    """Yield the action that the status of aria2's download calls for, if any. The download is that of the current attempt."""
     # aria2 counts whole pieces of a torrent, also those that reach into files that are not selected.
     size = task.size if task.torrent and task.size else download.total
     match download.status:
@@ -273,16 +292,18 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
         case "error" if (
             (download.completed or task.listing) and task.state is TaskState.QUEUED and task.data_node is None
         ):
-            yield ReportStarted(task, size)  # only a started task keeps its partial data
+            # The start is reported before the failure, because only a started task keeps its partial data.
+            yield ReportStarted(task, size)
         case "error" | "removed":
             yield ReportFailed(task, download)
         case "active" if _is_testing_server(task, probes) and not download.speed:
             pass  # The task must not look as if it downloads each time that it tries to connect.
         case "active" if task.state is TaskState.QUEUED or 10 * size > 11 * task.size:
-            # Report again when it grows by more than 10 %, as with Metalinks: each report is a log entry.
+            # The size of a Metalink grows while it runs. Each report is a log entry, so only growth above 10 % is reported.
             yield ReportStarted(task, size)
         case "active" if task.id in probes and download.speed > 0:
-            yield ReportStarted(task, size)  # the server answers again, so tasks that wait for it can run
+            # The report shows that the server answers again, so the tasks that wait for it can run.
+            yield ReportStarted(task, size)
 
 
 def _is_testing_server(task: Task, probes: Collection[str]) -> bool:
@@ -299,15 +320,18 @@ def _should_seed(node: str, download: Download, task: Task | None) -> bool:
 def _check_folder(
     node: str, task_id: str, folder: StagingFolder, tasks: Mapping[str, Task]
 ) -> DeleteStaging | ReportCompleted | PublishFiles | None:
-    """Decide about the staging folder of a task that is not assigned here. Keep it while the task may resume or seed here, or
-    another node may fetch the data. Complete files complete the task, whichever attempt downloaded them."""
+    """Return the action for the staging folder of a task that is not assigned here; None to keep the folder.
+
+    The folder is kept while the task may resume or seed here, or while another node may fetch its data. Complete files
+    complete the task, whichever attempt downloaded them.
+    """
     task = tasks.get(task_id)
     if task and task.seeding and task.node == node:
         return None
     if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
     if task.state is TaskState.FAILED and task.failures and task.failures[-1].code == FILE_EXISTS:
-        return DeleteStaging(task_id)  # the files must not appear later, when the name becomes free
+        return DeleteStaging(task_id)  # The files must not be published later, when their name becomes free.
     if ended := _report_published(folder, task) or _publish_complete(folder, task):
         return ended
     if node not in (task.data_node, *task.spare_nodes) or folder.receipt is not None:
@@ -316,16 +340,20 @@ def _check_folder(
 
 
 def _report_published(folder: StagingFolder | None, task: Task) -> ReportCompleted | None:
-    """Return the report of published files, if the task is not completed. A receipt of an attempt that the task has not
-    reached belongs to an older task with the same id."""
+    """Return the action that reports the files that were published from this staging folder; None if there are none to report.
+
+    A receipt of an attempt that the task has not reached belongs to an older task with the same id, and is ignored.
+    """
     if folder is None or folder.receipt is None or folder.is_rejected or folder.receipt.attempt > task.attempt:
         return None
     return ReportCompleted(task, folder.receipt)
 
 
 def _publish_complete(folder: StagingFolder | None, task: Task) -> PublishFiles | None:
-    """Return the action that publishes a complete download, whatever happened to its attempt, unless the task now asks
-    for other files."""
+    """Return the action that publishes a complete download in this staging folder, even if its attempt has ended.
+
+    Return None if there is no complete download, or if the task has been edited and now asks for other files.
+    """
     if folder is None or folder.content_hash is None:
         return None
     return PublishFiles(task) if folder.content_hash == content_hash(task.spec) else None

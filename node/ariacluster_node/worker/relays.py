@@ -22,7 +22,7 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.small_files import fetch_file, may_be_small
-from ariacluster_node.gateway.uplinks import Body
+from ariacluster_node.gateway.uplinks import Body, Relays
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay
 from ariacluster_node.state import retry
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -33,21 +33,21 @@ from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 CHECK_INTERVAL_S = 0.1
-"""Seconds between two checks whether this node may go on with a range."""
+"""Seconds between two checks whether this node may still relay for a request in progress."""
 
 _OTHER_CONTENT = (retry.RANGE_MISMATCH, retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.WHOLE_PAGE)
-"""The server has sent this node something else than the wanted file."""
+"""Error codes that mean that the server has sent this node something other than the wanted file."""
 
 Write = Callable[[bytes], Awaitable[None]]
 
 Begin = Callable[[int], Awaitable[Write]]
-"""Starts the response. Gets the number of bytes that follow."""
+"""A function that starts the HTTP response. It gets the length of the body, and returns the function that writes the body."""
 
 _decode: Callable[[bytes], RelayRequest | FileRequest] = msgspec.json.Decoder(RelayRequest | FileRequest).decode
 
 
-class RelayClient:
-    """Implement `Relays`."""
+class RelayClient(Relays):
+    """Finds idle nodes with other uplinks, and asks them to fetch parts of this node's downloads."""
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, peers: PeerClient, clock: Clock) -> None:
         self._replica = replica
@@ -68,7 +68,10 @@ class RelayClient:
 
 
 class RelayServer:
-    """Fetches for other nodes, within this node's speed limits. `me` has the tags that it was started with."""
+    """Fetches ranges and small files from servers on behalf of other nodes, within this node's speed limits.
+
+    `me` is this node, with the tags that it was started with.
+    """
 
     def __init__(
         self,
@@ -88,10 +91,15 @@ class RelayServer:
         self._clock = clock
         self._me = me
         self.sent = SpeedMeter()
+        """Measures the speed at which this node passes data on to other nodes."""
         self._throttle = Throttle(self._speed_limit)
 
     async def serve(self, node: str, task_id: str, body: bytes, begin: Begin) -> None:
-        """Answer the request of a member. Errors as `Relays.open`."""
+        """Fetch what the member `node` requests in `body` for its task, and send it in the response that `begin` starts.
+
+        Raises `Conflict` if the server refuses this node or sends other content, `NotReady` if this node may not relay now,
+        `InvalidInput` for a bad request, and `Unavailable` for other problems.
+        """
         try:
             request = _decode(body)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -114,11 +122,13 @@ class RelayServer:
         is_idle = me.id in state.members and idle_nodes(state, [self._node_status.view(me.id)])
         if not (is_idle and task and task.assigned_to == node and may_relay(state, task, me, self._clock.now())):
             raise NotReady("relay.refused")
-        if problem := self._usage.cap_problem():  # the status report says so only seconds later
+        # The data cap is checked here, because the status report shows it only seconds later.
+        if problem := self._usage.cap_problem():
             raise NotReady(problem)
         return task
 
     async def _send(self, task: Task, request: RelayRequest | FileRequest, begin: Begin) -> None:
+        """Check that the requested link belongs to the task, and then relay the file or the range."""
         spec = self._credentials.decrypt(task.spec)
         task_validation.check_before_download(task.id, spec)
         task_validation.check_link(request.link)

@@ -1,6 +1,7 @@
-"""Seed the torrents for which the state says so: add them to aria2 again, count their upload and time, and end them.
+"""Seed the completed torrents that this node should seed: add them to aria2 again, count upload and time, and stop them.
 
-The node checks ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts its time from 0.
+The node checks the limits for ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts
+its time from 0.
 """
 
 import math
@@ -26,34 +27,50 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 
 log = structlog.get_logger()
 
-RECORD_UPLOAD_S, RECORD_TIME_S = 10.0, 600
-"""Seconds between log entries for torrents that upload, and for idle ones with a `seed-time`. A node that stops loses this much
-of its counts, so it seeds a little longer."""
+RECORD_UPLOAD_S = 10.0
+"""Seconds between the log entries that record the counts of a torrent that uploads.
+
+A node that stops loses this much of its counts, so it seeds a little longer.
+"""
+
+RECORD_TIME_S = 600
+"""Seconds between the log entries that record the seeding time of an idle torrent that has the option `seed-time`."""
 
 CHECK_INTERVAL_S = 60.0
 """Seconds between checks of a torrent's files."""
 
 MAX_CHECKS = 16
-"""Torrents that are checked or started in one round, so that hundreds of them don't hold up the downloads."""
+"""Maximum number of torrents to check or start per round of the worker, so that they don't hold up the downloads."""
 
 
 @dataclass(slots=True)
 class _Seed:
-    """A task's counts, which are ahead of those in the state. Times are loop time, in seconds."""
+    """A seeding task with its upload and time counts, which are newer than those in the cluster state.
+
+    Points in time are in seconds of loop time.
+    """
 
     task: Task
     uploaded: int
     seeded_s: float
     seen_at: float | None = None
-    """None if it didn't run in the last round."""
+    """When the torrent was last seen seeding; None if it wasn't seeding at the last look."""
     checked_at: float = -math.inf
     pause: float = 0.0
-    """Until the next start. It doubles unless the torrent runs until its next check, because it may crash aria2."""
+    """Seconds to wait before the torrent is added to aria2 again.
+
+    The pause doubles each time the torrent stops before its next check, because the torrent may be crashing aria2.
+    """
     error: str = "seeding.not_started"
+    """The message to report if seeding is given up."""
 
 
 class Seeder:
-    """Runs in each round of the worker. The plan removes the downloads and staging folders of tasks that no longer seed."""
+    """Keeps this node's completed torrents seeding in aria2, until they reach their limits.
+
+    The worker calls `reconcile` in each round. The worker's plan removes the downloads and staging folders of tasks that no
+    longer seed.
+    """
 
     def __init__(self, context: WorkerContext, credentials: CredentialStore, usage: UsageMeter) -> None:
         self._replica = context.replica
@@ -67,14 +84,18 @@ class Seeder:
         self._checks_left = 0
 
     async def reconcile(self, cap_problem: str) -> list[Command]:
-        """Return the commands that record and end seeding. `cap_problem`: set if the data cap is reached."""
+        """Start and check the torrents that should seed here, and return the commands that record or end their seeding.
+
+        `cap_problem` is a message if the data cap is reached, which ends all seeding.
+        """
         state, now = self._replica.state, loop_time()
         wanted = {task_id: state.tasks[task_id] for task_id in state.seeders.get(self._replica.node_id, ())}
         commands: list[Command] = []
         for task_id, seed in list(self._seeds.items()):
             if task_id not in wanted or wanted[task_id].attempt != seed.task.attempt:
                 self._count(self._seeds.pop(task_id), now)
-                commands += [_record(seed)] if task_id in state.tasks else []
+                if task_id in state.tasks:
+                    commands.append(_record(seed))
         if is_record_due := now - self._recorded_at >= RECORD_UPLOAD_S:
             self._recorded_at = now
         self._checks_left = MAX_CHECKS
@@ -90,6 +111,7 @@ class Seeder:
         return commands
 
     def _count(self, seed: _Seed, now: float) -> None:
+        """Update the uploaded bytes and the seeding time of a torrent from aria2's last status."""
         download, seen_at = self._aria2.downloads.get(seed.task.id), seed.seen_at
         seed.seen_at = now if download and download.seeding and download.status == "active" else None
         if download:
@@ -99,24 +121,28 @@ class Seeder:
             seed.seeded_s += now - seen_at
 
     async def _continue(self, seed: _Seed, task: Task, now: float) -> str | None:
-        """Keep the torrent running. Return why it can't, or an empty string if it has seeded enough."""
+        """Keep a torrent seeding, and add it to aria2 again if necessary.
+
+        Return None if it goes on, an empty string if it has seeded enough, or else a message that says why it can't go on.
+        """
         old, new, seed.task = seed.task.spec.options, task.spec.options, task
         if task.result is None or has_seeded_enough(new, task.result.total_bytes, seed.uploaded, seed.seeded_s):
             return ""
         if old is not new and task.torrent and start_options(old) != start_options(new):
             await self._aria2.remove_all([task.id])
             seed.pause = 0.0
-        is_added = task.id in self._aria2.downloads
-        if now - seed.checked_at < (CHECK_INTERVAL_S if is_added else seed.pause) or not self._checks_left:
+        is_in_aria2 = task.id in self._aria2.downloads
+        if now - seed.checked_at < (CHECK_INTERVAL_S if is_in_aria2 else seed.pause) or not self._checks_left:
             return None
         self._checks_left -= 1
-        seed.checked_at, seed.pause = now, 0.0 if is_added else max(1.0, 2 * seed.pause)
-        if seed.pause > MAX_INTERRUPTION_S:  # it is the sum of all earlier pauses
+        seed.checked_at = now
+        seed.pause = 0.0 if is_in_aria2 else max(1.0, 2 * seed.pause)
+        if seed.pause > MAX_INTERRUPTION_S:  # Because the pause doubles, it is about the sum of all earlier pauses.
             return seed.error
         try:
             if (folder := await self._storage.seed_folder(task.id)) is None:
                 return "seeding.no_files"
-            if not is_added:
+            if not is_in_aria2:
                 if task.torrent is None:
                     return "seeding.not_started"
                 await self._start(PreparedTask(replace(task, uploaded=seed.uploaded), folder))

@@ -1,4 +1,4 @@
-"""The worker's list of this node's staging folders, so that a round need not scan the disk."""
+"""The worker's list of this node's staging folders, so that the worker need not scan the disk for each plan."""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
@@ -11,11 +11,11 @@ from ariacluster_node.storage.interface import DownloadStorage, StagingFolder
 log = structlog.get_logger()
 
 RESCAN_INTERVAL_S = 60.0
-"""Seconds between scans. The worker tracks its own changes; a scan finds those that a person has made."""
+"""Seconds between scans of the staging folders. The worker tracks its own changes; a scan finds those of a person."""
 
 
 class StagingIndex:
-    """Known staging folders. `clock` returns monotonic seconds."""
+    """An in-memory list of this node's staging folders, refreshed by periodic scans. `clock` returns monotonic seconds."""
 
     def __init__(self, storage: DownloadStorage, clock: Callable[[], float]) -> None:
         self._storage = storage
@@ -24,16 +24,17 @@ class StagingIndex:
         self._scanned_at = 0.0
         self._adopted: Sequence[str] = ()
         self.spares: dict[str, int] = {}
-        """See `StatusReport.spares`."""
+        """The bytes of each partial download that is kept here although its task has started over elsewhere, by task id."""
 
     @property
     def entries(self) -> dict[str, StagingFolder]:
         """Staging folders by task id. Callers update it when they change a folder."""
-        assert self._entries is not None  # a plan is made only from known folders
+        assert self._entries is not None  # The worker plans only after a scan.
         return self._entries
 
     @property
     def is_scanned(self) -> bool:
+        """Whether the folders have been scanned, so that `entries` may be read."""
         return self._entries is not None
 
     @property
@@ -42,7 +43,7 @@ class StagingIndex:
         return self._entries is None or self._clock() - self._scanned_at >= RESCAN_INTERVAL_S
 
     def invalidate(self) -> None:
-        """Make a scan due: the disk was missing, so the entries may be wrong."""
+        """Make a scan due at once, because the entries may no longer match the disk."""
         self._scanned_at = float("-inf")
 
     def forget(self) -> None:
@@ -50,7 +51,10 @@ class StagingIndex:
         self._entries = None
 
     async def adopt(self, aliases: Sequence[str]) -> None:
-        """Take over the staging folders of the nodes that this one has succeeded. If that fails, their tasks start over."""
+        """Take over the staging folders that this machine has left under its former node ids (`aliases`).
+
+        If that fails, their tasks start from the beginning.
+        """
         if aliases != self._adopted:
             try:
                 await self._storage.adopt_staging(aliases)
@@ -60,8 +64,11 @@ class StagingIndex:
             self.invalidate()
 
     async def scan(self, arriving: Iterable[str]) -> None:
-        """Scan the staging folders. `arriving` tasks, which are being transferred here, get an entry even before they
-        have a folder. If the disk fails, the old entries stay; without any, `Unavailable` is raised."""
+        """Read the staging folders from the disk into `entries`.
+
+        `arriving` has the ids of tasks that are being transferred here, which get an entry even before they have a folder. If
+        the disk fails, the old entries stay; if there are none, `Unavailable` is raised.
+        """
         self._scanned_at = self._clock()
         try:
             found = await self._storage.list_staging()
@@ -78,7 +85,10 @@ class StagingIndex:
         self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | rejected
 
     async def measure_spares(self, task_ids: Sequence[str], guard: TaskGuard = nullcontext) -> None:
-        """Set `spares` to the partial downloads of these tasks. Nothing writes to them, so each is measured once."""
+        """Set `spares` to the sizes of these tasks' partial downloads.
+
+        Nothing writes to them, so each is measured only once.
+        """
         self.spares = {task_id: self.spares[task_id] for task_id in task_ids if task_id in self.spares}
         for task_id in task_ids:
             if task_id not in self.spares:
@@ -86,6 +96,6 @@ class StagingIndex:
                     self.spares[task_id] = await self._storage.completed_bytes(task_id)
 
     def mark_rejected(self, task_id: str) -> None:
-        """Note that the published files don't complete the task."""
+        """Mark the files that were published from the task's staging folder as unable to complete the task."""
         if task_id in self.entries:
             self.entries[task_id] = self.entries[task_id]._replace(is_rejected=True)

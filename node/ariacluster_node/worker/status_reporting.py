@@ -1,4 +1,7 @@
-"""Status reports: every node reports to the leader once a second, and gets the reports of the others if somebody needs them."""
+"""Send this node's status report to the leader once a second, and exchange the reports of the other nodes.
+
+A node that needs the reports of the others asks the leader for them, and gets them as an `Overview`.
+"""
 
 import asyncio
 import contextlib
@@ -35,25 +38,31 @@ from ariacluster_node.worker.worker import Worker
 log = structlog.get_logger()
 
 REPORT_INTERVAL_S = 1.0
-"""Seconds between reports."""
+"""Seconds between two status reports of a node."""
 
 IDLE_STATS_REPORTS = 5
 """An idle node measures its load and free space once for this many reports: measuring costs more than reporting."""
 
 MAX_AGE_S = 2.0
-"""Maximum age (s) of the other nodes' reports while they are needed, unless the leader doesn't answer."""
+"""Maximum age in seconds of the other nodes' status reports that `refresh` accepts without asking the leader."""
 
 CLOCK_INTERVAL_S = 60.0
 """Maximum seconds between comparisons of this machine's clock with those of the other nodes."""
 
 DOUBTED_CLOCK_INTERVAL_S = 0.5
-"""The same while a clock seems wrong. It is short, because the other clocks may be about to make the same jump."""
+"""Replaces `CLOCK_INTERVAL_S` while a clock seems wrong.
+
+The interval is short, because the other clocks may be about to make the same jump.
+"""
 
 SPEEDS_INTERVAL_S = 5.0
-"""Seconds between overviews while the cluster is active. At most this much of the speed history is lost with the leader."""
+"""Seconds between two copies of the leader's speed history to this node, while the cluster has traffic.
+
+At most this much of the history is lost with the leader.
+"""
 
 FIRST_COMPARISON_S = 3.0
-"""Seconds that a starting node waits for the time of the others, before it uses its own."""
+"""Seconds that a starting node waits to compare its clock with those of other nodes, before it trusts its own."""
 
 REFRESH_TIMEOUT_S = 2.0
 """Seconds that `refresh` waits for the leader."""
@@ -62,11 +71,13 @@ STOP_TIMEOUT_S = 0.5
 """Maximum seconds for the last report of a node that shuts down."""
 
 FIRST_RETRY_S, MAX_RETRY_S = 0.05, 1.0
-"""Seconds between attempts to reach the leader. The delay doubles each time, with jitter. A new leader rejects reports for a
-short time, until it may act."""
+"""The first and the longest delay in seconds between attempts to reach the leader.
+
+The delay doubles each time, with jitter. It starts short, because a new leader rejects reports only briefly, until it may act.
+"""
 
 WARN_AFTER = 4
-"""Failed attempts before a warning: every election causes some."""
+"""The number of failed attempts to reach the leader after which a warning is logged. Every election causes a few."""
 
 SMOOTHING_S = 3.0
 """Seconds over which speeds are averaged for the peak: aria2 receives data in bursts."""
@@ -83,7 +94,7 @@ class PeakSpeed:
         self._at: float | None = None
 
     def update(self, speed: int, now: float) -> int:
-        """Add the current speed at the time `now` (s). Return the peak."""
+        """Add the current speed at the time `now` (in seconds), and return the recent peak."""
         if self._at is not None:
             passed = max(0.0, now - self._at)
             self._smooth += (speed - self._smooth) * (1 - math.exp(-passed / SMOOTHING_S))
@@ -93,7 +104,10 @@ class PeakSpeed:
 
 
 class LeaderStream:
-    """The leader's end of a report stream. Valid while this node leads in `term`."""
+    """The leader's end of the connection over which one other node sends its status reports.
+
+    The stream is valid only while this node is the leader of the Raft term `term`.
+    """
 
     def __init__(
         self,
@@ -131,7 +145,10 @@ class LeaderStream:
             self._wake.set()
 
     async def next(self) -> Overview:
-        """Wait until the node asks, and return the other nodes' reports. Raises `NoLeader` when this node stops leading."""
+        """Wait until the reporting node asks for the reports of the other nodes, and return them.
+
+        Raises `NoLeader` when this node stops leading.
+        """
         while not self._ended:
             if self._asked:
                 self._asked = False
@@ -154,12 +171,13 @@ class LeaderStream:
         raise NoLeader("raft.not_leader")
 
     def end(self) -> None:
+        """End the stream, so that `receive` and `next` raise `NoLeader`."""
         self._ended = True
         self._wake.set()
 
 
 class StatusReporter:
-    """Sends this node's reports to the leader, or receives those of the others if this node is the leader."""
+    """Sends this node's status reports to the leader, or receives those of the other nodes if this node is the leader."""
 
     def __init__(
         self,
@@ -200,20 +218,27 @@ class StatusReporter:
         self._peak = PeakSpeed()
         self._report: StatusReport | None = None
         self._stats: SystemStats | None = None
-        self._stats_index = 0  # the log index that was applied at the last report
+        self._stats_index = 0
+        """The index of the last applied log entry at the time of the previous report."""
         self._idle_reports = 0
         self._last_usage: DayUsage | None = None
-        self._traffic_at = float("-inf")  # when `_last_usage` changed
+        self._traffic_at = float("-inf")
+        """When the cluster's traffic statistics (`_last_usage`) last changed, in monotonic seconds."""
         self._follower_streams: set[LeaderStream] = set()
-        self._refreshed_at = float("-inf")  # when the last overview arrived
-        self._refreshed = asyncio.Condition()  # notified when an overview arrives
-        self._wake = WakeEvent()  # create a new report
-        self._report_due = WakeEvent()  # send a report, or leave the stream
-        self._leader_changed = WakeEvent()  # the leader may have changed
+        self._refreshed_at = float("-inf")
+        """When the other nodes' reports last arrived from the leader, or waiting for them was given up (monotonic seconds)."""
+        self._refreshed = asyncio.Condition()
+        """Notified whenever `_refreshed_at` changes."""
+        self._wake = WakeEvent()
+        """Wakes the loop that creates this node's status report."""
+        self._report_due = WakeEvent()
+        """Wakes the loop that sends reports, which also checks whether the leader is still the same."""
+        self._leader_changed = WakeEvent()
+        """Wakes the loop that connects to the leader, because the leader may have changed."""
         worker.on_problem_change(self._wake)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Create and send this node's status reports until cancelled."""
         self._replica.consensus.on_change(self._on_change)
         try:
             async with asyncio.TaskGroup() as group:
@@ -231,19 +256,24 @@ class StatusReporter:
         self._leader_changed()
 
     def on_task_completed(self) -> None:
-        """Report at once if tasks complete much faster than the leader knows: it assigns too few until then."""
+        """Send a status report at once if tasks complete much faster than the last report said.
+
+        Until the leader knows the new rate, it assigns too few tasks to this node.
+        """
         if self._report and self._worker.completion_rate > 1.5 * self._report.completion_rate + 1:
             self._wake()
 
     # -- this node's report ---------------------------------------------------------------------------------------
 
     async def _observe(self) -> None:
+        """Create a new status report of this node once a second, and whenever something important changes."""
         while True:
             self._check_lead()
             self._check_clock()
             self._report = await self._own_report()
             self._node_status.update(self._report)
-            if uses_relays(self._replica.state):  # a download must know at once which nodes can help it
+            # A download must know at once which nodes are idle and can relay for it.
+            if uses_relays(self._replica.state):
                 self._node_status.keep_watching()
             self._speed_shares.update()
             self._upload_shares.update()
@@ -251,10 +281,13 @@ class StatusReporter:
             await self._wake.wait(until_next(REPORT_INTERVAL_S))
 
     def _check_clock(self) -> None:
+        """Correct this node's clock by those of the other members, and tell the replica once the time can be trusted."""
         replica, status = self._replica, self._replica.status
         if status is None or not status.ready:
-            return  # with a state that is still empty, this node would seem to be alone
-        present = {one.id for one in replica.state.members.values() if not (one.lost_since or one.vote_released)}
+            return  # While its state is still empty, this node would seem to be the only member.
+        present = {
+            member.id for member in replica.state.members.values() if not (member.lost_since or member.vote_released)
+        }
         self._clock.correct(present | {status.me, status.leader or status.me}, status.leader)
         if self._clock.is_agreed:
             replica.knows_time.set()
@@ -262,7 +295,10 @@ class StatusReporter:
             asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
 
     async def _machine_stats(self) -> SystemStats:
-        """Return the machine's load. It may be a few seconds old while nothing happens and nobody watches."""
+        """Return the machine's load and disk space.
+
+        The values may be a few seconds old while the node is idle and unwatched.
+        """
         last, index = self._report, self._replica.consensus.status().applied
         is_busy = last is None or last.tasks or last.copies or last.problem or index != self._stats_index
         self._stats_index = index
@@ -314,7 +350,7 @@ class StatusReporter:
         return None if leader is None or leader.id == self._replica.node_id else leader
 
     async def _follow(self) -> None:
-        """Keep a report stream to the current leader."""
+        """Keep a connection for status reports open to the current leader, and reconnect after errors and elections."""
         failed_attempts = 0
         backoff = Backoff(FIRST_RETRY_S, MAX_RETRY_S)
         while True:
@@ -335,7 +371,7 @@ class StatusReporter:
             if failed_attempts == 1:
                 backoff.reset()
             else:
-                await self._mark_refreshed()  # don't let requests wait for this leader
+                await self._mark_refreshed()  # Calls of `refresh` must not wait for a leader that doesn't answer.
             if failed_attempts == WARN_AFTER:
                 log.warning("cannot report to leader", leader=leader.name, reason=reason)
             await self._leader_changed.wait(backoff.next_delay() * (0.5 + secrets.randbelow(500) / 1000))
@@ -343,34 +379,38 @@ class StatusReporter:
     async def _report_to(self, leader: Member) -> None:
         """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
         async with self._peers.report_stream(leader.api_address) as stream:
-            answered = asyncio.Event()  # one request at a time, so that a slow node doesn't accumulate overviews
+            # The node asks for one overview at a time, so that overviews don't pile up on a slow node.
+            answered = asyncio.Event()
             answered.set()
             await race(self._listen(stream, answered), self._send_reports(leader, stream, answered))
 
     async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
-        while (current := self._other_leader()) and (current.id, current.api_address) == (
-            leader.id,
-            leader.api_address,
-        ):
+        while self._is_still_leader(leader):
             needs_clocks = self._age() > (CLOCK_INTERVAL_S if self._clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
             watching = (self._node_status.is_watched or needs_clocks or self._needs_speeds()) and answered.is_set()
             if watching:
                 answered.clear()
             await stream.send(ReportFrame(self._with_time(self._report or await self._own_report()), watching))
-            await self._report_due.wait(
-                2 * REPORT_INTERVAL_S
-            )  # repeat the last report if a hanging disk delays the next
+            # The timeout makes the node repeat its last report if a hanging disk delays the next one.
+            await self._report_due.wait(2 * REPORT_INTERVAL_S)
+
+    def _is_still_leader(self, leader: Member) -> bool:
+        """Return whether this other node is still the leader, and still has the same address."""
+        current = self._other_leader()
+        return current is not None and (current.id, current.api_address) == (leader.id, leader.api_address)
 
     def _needs_speeds(self) -> bool:
-        """Return whether it is time to copy the leader's speed history. The statistics show whether any node has traffic."""
+        """Return whether it is time to copy the leader's speed history, which is needed only while some node has traffic."""
         now, usage = self._clock.monotonic(), next(reversed(self._replica.state.usage.values()), None)
         if usage != self._last_usage:
             self._last_usage, self._traffic_at = usage, now
         return now - self._traffic_at < RECORD_INTERVAL_S and self._age() > SPEEDS_INTERVAL_S
 
     async def report_stop(self) -> None:
-        """Tell the leader that this node shuts down, so that no download is suspected to have crashed it. Call it after `run`
-        has ended."""
+        """Tell the leader that this node is shutting down, so that no download is suspected of having crashed it.
+
+        Call this after `run` has ended.
+        """
         leader = self._other_leader()
         if leader is None or self._report is None:
             return
@@ -394,8 +434,10 @@ class StatusReporter:
             self._refreshed.notify_all()
 
     async def refresh(self) -> None:
-        """Return once the other nodes' reports are at most `MAX_AGE_S` seconds old, or the leader doesn't answer. The leader
-        then keeps sending them for a while."""
+        """Wait until the other nodes' status reports are at most `MAX_AGE_S` old, or until the leader fails to answer.
+
+        The leader then keeps sending these reports for a while.
+        """
         self._node_status.keep_watching()
         if self._other_leader() is None or self._age() < MAX_AGE_S:
             return
@@ -404,16 +446,20 @@ class StatusReporter:
             async with asyncio.timeout(REFRESH_TIMEOUT_S), self._refreshed:
                 await self._refreshed.wait_for(lambda: self._age() < MAX_AGE_S)
         except TimeoutError:
-            await self._mark_refreshed()  # don't let others wait for this leader, too
+            await self._mark_refreshed()  # Other callers must not wait for this leader, too.
 
     def _age(self) -> float:
+        """Return the seconds since the other nodes' reports were last refreshed."""
         return self._clock.monotonic() - self._refreshed_at
 
     # -- as the leader --------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def listen(self) -> Iterator[LeaderStream]:
-        """Receive the reports of a node. Raises `NoLeader` if this node isn't the leader."""
+        """Open a stream that receives the status reports of one other node.
+
+        Raises `NoLeader` unless this node is the leader.
+        """
         stream = LeaderStream(
             self._local_node.require_lead(),
             self._node_status,
@@ -431,7 +477,7 @@ class StatusReporter:
                 self._node_status.disconnected(stream.node)
 
     def _check_lead(self) -> None:
-        """End all streams when this node stops leading, so that the others look for the new leader."""
+        """End the incoming report streams if this node no longer leads, so that the other nodes look for the new leader."""
         leads = self._replica.is_active_leader
         status = self._replica.status
         self._node_status.set_leading(leads)

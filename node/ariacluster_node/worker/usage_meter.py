@@ -22,11 +22,14 @@ from ariacluster_node.state.traffic_usage import add_counts, cap_of, uplink_of, 
 from ariacluster_node.system.clock import Clock
 
 RECORD_INTERVAL_S = 10.0
-"""Seconds between log entries of a node that downloads. A node that stops loses at most this much of its count."""
+"""Seconds between the log entries that record a node's traffic. A node that stops loses at most this much of its count."""
 
 
 class UsageMeter:
-    """The worker calls `start` and `observe`; `run` writes the counts to the log. Copies between nodes don't count."""
+    """Counts this node's traffic with servers and torrent peers. Copies between nodes don't count.
+
+    The worker calls `start` and `observe`, and `run` writes the counts to the log.
+    """
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
         self._replica = replica
@@ -36,16 +39,23 @@ class UsageMeter:
         self._seen: dict[str, Download] = {}
         self._seen_at = clock.monotonic()
         self._downloaded = self._uploaded = 0
+        """Bytes that are not recorded in the log yet."""
         self._by_tag: Counter[str] = Counter()
-        """Like `_downloaded` and `_uploaded`: bytes that are not in the log yet."""
+        """Downloaded bytes by task tag (`key=value`) that are not recorded in the log yet."""
         self._has_traffic = asyncio.Event()
         self._sample_bytes, self._sample_start, self._sample_has_finished = 0, self._seen_at, False
 
     def start(self, task: Task, *, resumes: bool) -> None:
-        """Count a download that is added to aria2 now. `resumes`: it has partial data, which was counted before."""
+        """Begin counting the traffic of a task that is being added to aria2.
+
+        `resumes` tells that the task has partial data, which was counted before.
+        """
         self._tasks[task.id] = task
         self._seen[task.id] = Download(gid=task.id, status="waiting")
-        (self._resumed.add if resumes else self._resumed.discard)(task.id)
+        if resumes:
+            self._resumed.add(task.id)
+        else:
+            self._resumed.discard(task.id)
 
     def observe(self, downloads: Mapping[str, Download]) -> None:
         """Count the progress of aria2's downloads since the last call."""
@@ -58,7 +68,8 @@ class UsageMeter:
             self._uploaded += round(download.upload_speed * (now - self._seen_at))
             reads_partial_data = gid in self._resumed and (not before.completed or before.total != download.total)
             count = 0 if reads_partial_data else max(0, download.completed - before.completed)
-            # Relays count their bytes themselves. Those that aria2 has not written yet are subtracted next time.
+            # Relays count the bytes that they fetch, so those are subtracted here. Relayed bytes that aria2 has not written
+            # yet are subtracted in a later call.
             relayed = min(count, download.relayed_bytes - before.relayed_bytes) if download.relayed_bytes else 0
             seen[gid] = (
                 replace(download, relayed_bytes=before.relayed_bytes + relayed) if download.relayed_bytes else download
@@ -71,9 +82,9 @@ class UsageMeter:
             self._has_traffic.set()
 
     def take_counted_speed(self) -> int:
-        """Return the bytes per second since the last call if a download has finished meanwhile, else 0.
+        """Return the average download speed since the last call in bytes/s if a download has finished meanwhile; else 0.
 
-        aria2 has a steadier speed, but only for running downloads: it would miss those that take less than a second.
+        aria2 reports a steadier speed, but only for running downloads, so it misses those that take less than a second.
         """
         now = self._clock.monotonic()
         speed = math.ceil(self._sample_bytes / max(1.0, now - self._sample_start)) if self._sample_has_finished else 0
@@ -99,6 +110,7 @@ class UsageMeter:
         return message("health.data_cap", size=format_size(cap), day=resets_on.isoformat())
 
     def statistics(self) -> StatisticsResource:
+        """Return the cluster's traffic by day, and each uplink's use of its data cap in the current month."""
         state = self._replica.state
         used, resets_on = self._this_month()
         nodes: dict[str, list[str]] = {}
@@ -113,11 +125,11 @@ class UsageMeter:
         )
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Record the counted traffic in the log at intervals, until cancelled."""
         while True:
             await self._has_traffic.wait()
             self._has_traffic.clear()
-            with suppress(AriaClusterError):  # the counts are kept for the next attempt
+            with suppress(AriaClusterError):  # After an error, the counts are kept for the next try.
                 await self.record()
             await asyncio.sleep(RECORD_INTERVAL_S)
 
@@ -133,7 +145,8 @@ class UsageMeter:
             tags=add_counts({}, by_tag),
             uplinks={uplink_of(me): downloaded + uploaded},
         )
-        with suppress(UnknownOutcome):  # another attempt might count them twice
+        # If the outcome is unknown, the bytes count as recorded: another try might count them twice.
+        with suppress(UnknownOutcome):
             await self._replica.change(RecordUsage(usage))
         self._downloaded -= downloaded
         self._uploaded -= uploaded

@@ -1,8 +1,8 @@
 """Reconcile this node's aria2 with the cluster state, and propose the results as commands.
 
-The worker is level-triggered: each round compares the assigned tasks with aria2 and the folders, and carries
-out the resulting plan. Slow requests (to other nodes and origin servers) run in the background; a later round uses
-their results.
+The worker is level-triggered. Each iteration of its loop (a "round") compares the assigned tasks with aria2 and the staging
+folders, and carries out the resulting plan. Slow requests to other nodes and to servers run in the background, and a later
+round uses their results.
 """
 
 import asyncio
@@ -47,20 +47,23 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 log = structlog.get_logger()
 
 STARTING = "health.starting"
-"""The problem of a node before its first round."""
+"""The message code that `Worker.problem` has until the worker has checked the node for the first time."""
 
 POLL_INTERVAL_S = 1.0
 """Seconds between polls of aria2 when no event arrives. Also the rate of progress reports."""
 
 IDLE_SLOWDOWN = 4
-"""A healthy node without tasks polls this many times less often."""
+"""The factor by which `POLL_INTERVAL_S` grows while the node is healthy and has no tasks."""
 
 MAX_PAUSE_S = 0.1
-"""Limit for the pause after a round, in seconds. A pause is as long as the round was."""
+"""Maximum seconds that the worker rests after an iteration of its loop. It rests for as long as the iteration took."""
 
 
 class Worker:
-    """Runs on every node. Status reports contain its `progress`, `problem`, `evacuate` and `completion_rate`."""
+    """Runs the downloads that are assigned to this node, and reports their results to the cluster.
+
+    The node's status reports contain its `progress`, `problem`, `evacuate` and `completion_rate`.
+    """
 
     def __init__(
         self,
@@ -96,8 +99,9 @@ class Worker:
         self._usage = usage
         self._seeder = Seeder(context, credentials, usage)
         self._cap_problem = ""
+        """A message while this node's uplink has reached its data cap; else empty."""
         self._round_problem = ""
-        """The unexpected error that ended the last round, if it belongs to no task."""
+        """The unexpected error that ended the last iteration of the loop, if it belongs to no task; else empty."""
         self._valid_specs: dict[str, TaskSpec] = {}
         """Specs of this node's tasks that passed validation."""
         self._completion_rate = CompletionRate()
@@ -105,6 +109,7 @@ class Worker:
         self._stalls = StallTracker()
         self._wake = context.wake
         self.problem = STARTING
+        """A message that says why this node accepts no tasks; empty if it accepts them."""
         self._speed_shares = speed_shares
         self._upload_shares = upload_shares
         self._on_problem_change: list[Callable[[], None]] = []
@@ -153,6 +158,7 @@ class Worker:
 
     @property
     def spares(self) -> dict[str, int]:
+        """The size in bytes of each partial download that is kept here although its task has started over elsewhere."""
         return dict(self._staging.spares)
 
     @property
@@ -172,8 +178,8 @@ class Worker:
     # -- the loop -----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Run until cancelled."""
-        self._staging.forget()  # an earlier run may have been cancelled half-way
+        """Run the worker's loop until cancelled."""
+        self._staging.forget()  # An earlier run may have been cancelled halfway.
         self._space.close()
         async with asyncio.TaskGroup() as group:
             self._transfers.attach(group)
@@ -186,15 +192,16 @@ class Worker:
                     await self._round()
                     last_error = self._round_problem = ""
                 except AriaClusterError as error:
-                    # A disk may be missing for hours: warn once.
+                    # A disk may be missing for hours, so only the first of equal errors is a warning.
                     report = log.debug if error.detail == last_error else log.warning
                     report("worker round failed", reason=error.detail)
                     last_error, self._round_problem = error.detail, ""
                 except Exception as error:
                     self._round_problem = explain(error)
-                    self._set_problem(self._round_problem)  # other nodes take the tasks until a round succeeds
+                    self._set_problem(self._round_problem)  # Other nodes take over the tasks until a round succeeds.
                     raise
-                # The busier the machine, the more events share a round and its log entry.
+                # Events that arrive during the pause share the next round and its log entry. So a busy machine handles more
+                # of them at a time.
                 pause = min(loop_time() - began, MAX_PAUSE_S)
 
     @property
@@ -204,30 +211,33 @@ class Worker:
         return self._staging.is_scanned and not (has_tasks or seeds) and not self.problem
 
     async def _round(self) -> None:
-        """Observe, plan, execute and report. Raises the first error that concerns the node or the cluster."""
+        """Run one iteration of the loop: observe aria2 and the disk, plan, carry out the plan, and report the results.
+
+        Raises the first error that concerns the node or the cluster.
+        """
         if not await self._observe():
             return
-        # Before the limits, because torrents that seed need slots in aria2.
+        # Seeding is reconciled before the limits are set, because torrents that seed need slots in aria2.
         seeding = await self._seeder.reconcile(self._cap_problem)
         state = self._replica.state
-        # Before the plan, because that restarts the downloads that have lost their connections.
+        # aria2 is adjusted before planning, because the plan restarts the downloads that have lost their connections.
         await self._adjust_aria2(state)
         tasks, failures = self._validate(state.assigned_to(self._replica.node_id))
         tasks, misplaced = self._split_misplaced(tasks)
         self._keep_only(tasks)
-        # Before the plan, which starts the downloads that have room, and stops the others.
+        # Space is reserved before planning, because the plan starts the downloads that have room, and stops the others.
         too_large = await self._reserve_space(tasks)
         failures += [command for commands in too_large.values() for command in commands]
         tasks = [task for task in tasks if task.id not in too_large]
-        # Before the plan is executed, because that removes and replaces the downloads that these commands describe.
+        # These commands are built before the plan is executed, because it removes the downloads that they describe.
         commands = failures + self._crash_commands(tasks) + await self._aria2.keep_documents(tasks)
         result = await self._execute(self._plan(tasks))
         await self._report(commands + result.commands + seeding)
-        # After the plan, because these two apply only to tasks whose downloads it has stopped.
+        # The next two steps follow the plan, because they apply only to tasks whose downloads it has stopped.
         await self._measure_spares(state)
         await self._withdraw(misplaced)
         await self._make_room(tasks)
-        # Last, so that the results of the other tasks are reported in spite of it.
+        # The error is raised last, so that the results of the other tasks are reported in spite of it.
         if result.error:
             raise result.error
 
@@ -271,9 +281,10 @@ class Worker:
                 callback()
 
     async def _refresh_folders(self) -> bool:
-        """Scan the staging folders if that is due. Return False while no plan can be made.
+        """Scan the staging folders if a scan is due, and return whether the worker can plan.
 
-        Only a state with all of this node's tasks may decide about folders: it would delete those of the others.
+        The worker can't plan until the local state has all of this node's tasks, or it would delete the folders of the
+        missing ones.
         """
         staging = self._staging
         if not self._replica.has_own_tasks:
@@ -288,7 +299,7 @@ class Worker:
     # -- plan --------------------------------------------------------------------------------------------------
 
     async def _adjust_aria2(self, state: ClusterState) -> None:
-        """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
+        """Give aria2 the current limits, options and queue order, and mark downloads that hang after a change of address."""
         me = self._replica.node_id
         speed_share, upload_share = self._speed_shares.own_share(), self._upload_shares.own_share()
         await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, speed_share, upload_share)
@@ -318,8 +329,10 @@ class Worker:
         return tasks, failures
 
     def _split_misplaced(self, tasks: Sequence[Task]) -> tuple[list[Task], list[Task]]:
-        """Separate the tasks that may run here from misplaced ones, which require a tag that this node lacks or are
-        pinned to another node. Complete downloads are published in either case."""
+        """Return the tasks that may run here, and the "misplaced" ones that need a missing tag or are pinned to another node.
+
+        A task whose download is complete is never misplaced, so that its files are published.
+        """
         allowed: list[Task] = []
         misplaced: list[Task] = []
         for task in tasks:
@@ -327,10 +340,14 @@ class Worker:
             current = self._aria2.attempts.get(task.id) == task.attempt
             is_complete = current and download is not None and download.status == "complete"
             fits = self._replica.state.record_of(self._me).may_run(task.spec.node, task.spec.tags.items())
-            (allowed if fits or is_complete else misplaced).append(task)
+            if fits or is_complete:
+                allowed.append(task)
+            else:
+                misplaced.append(task)
         return allowed, misplaced
 
     def _keep_only(self, tasks: Sequence[Task]) -> None:
+        """Cancel the background checks and forget the bookkeeping of tasks that this node no longer works on."""
         self._runner.keep_only({task.id for task in tasks})
         # Complete downloads are synced and published even if their task is no longer assigned here.
         folders = self._staging.entries.items()
@@ -338,6 +355,7 @@ class Worker:
         self._checks.keep_only({(task.id, task.attempt) for task in (*tasks, *complete) if task})
 
     def _plan(self, tasks: Sequence[Task]) -> list[Action]:
+        """Return the actions for this round. While the node has a fault, no download is started."""
         held, faulty = self._aria2.held_back(tasks), self._health.health.faulty
         removals: list[Action] = (
             [] if faulty else [RemoveDownload(gid) for gid in sorted(held) if self._aria2.runs(gid)]
@@ -353,7 +371,7 @@ class Worker:
             self._replica.state.tasks,
             self._transfers.states(),
             held=held,
-            probes={one.probe for outages in self._replica.state.outages.values() for one in outages.values()},
+            probes={outage.probe for outages in self._replica.state.outages.values() for outage in outages.values()},
             full=not self._health.writable or bool(self._cap_problem),
             guard=self._errors.guard,
         )
@@ -362,24 +380,30 @@ class Worker:
         return removals + [action for action in planned if not self._needs_cluster(action)]
 
     def _needs_cluster(self, action: Action) -> bool:
-        """Return whether the action would delete data of a task that this node's last log entries may have given to it: a
-        crash can take back their commit, until a leader repeats it."""
+        """Return whether the action deletes partial data, and must wait until this standalone node has a leader again.
+
+        The node's last log entries may have assigned the task to it. After a crash, the node doesn't know that they were
+        committed until a leader confirms it.
+        """
         replica = self._replica
         return isinstance(action, DeleteStaging) and replica.standalone and not replica.runs_alone(action.task_id)
 
     def _filter_faulty(self, action: Action) -> Action | None:
-        """Drop or replace an action while this node has a fault: the fault must not fail tasks or start transfers."""
+        """Return the action to take instead of `action` while this node has a fault; None for no action.
+
+        A fault of the node must not fail tasks, and a faulty node must not start transfers.
+        """
         match action:
             case StartTransfer():
                 return None
             case ReportFailed(task, download) if _failed_by_node(download):
                 return RemoveDownload(task.id)
             case DeleteStaging(task_id) if self._aria2.down and self.writes(task_id):
-                return None  # aria2 may still be writing although it doesn't answer
+                return None  # aria2 may still be writing although it doesn't answer.
         return action
 
     def _crash_commands(self, tasks: Sequence[Task]) -> list[Command]:
-        """Fail the tasks that crash aria2, so that this node doesn't run them again."""
+        """Return a failure for each task that crashes aria2, so that this node doesn't run it again."""
         by_attempt = {AttemptRef(task.id, task.attempt): task for task in tasks}
         commands: list[Command] = []
         for run, crashes in self._aria2.crashing:
@@ -389,6 +413,7 @@ class Worker:
         return commands
 
     async def _reserve_space(self, tasks: Sequence[Task]) -> dict[str, list[Command]]:
+        """Reserve disk space for the tasks, and return the commands for those that don't fit, by task id."""
         attempts = {task.id: task.attempt for task in tasks}
         current = (gid for gid, attempt in self._aria2.attempts.items() if attempts.get(gid) == attempt)
         downloads = {gid: self._aria2.downloads[gid] for gid in current if gid in self._aria2.downloads}
@@ -399,13 +424,15 @@ class Worker:
     # -- execute and report ----------------------------------------------------------------------------------------
 
     async def _execute(self, plan: Sequence[Action]) -> PlanResult:
-        # The meter comes first: it must know whether a download resumes, and adding one creates its staging folder.
+        # The usage meter is told first. It must know whether a download resumes, and once a download is added, it always has
+        # a staging folder.
         for add in (action for action in plan if isinstance(action, AddDownload)):
             with self._errors.guard(add.task.id):
-                # A group reports the bytes that it had before as relayed ones.
+                # A group never counts as resumed, because it reports the bytes that it had before as relayed bytes.
                 resumes = not (add.discard_existing or add.task.listing) and add.task.id in self._staging.entries
                 self._usage.start(add.task, resumes=resumes)
-        # Before the downloads leave the status report, so that clients never see them without progress.
+        # Checkpoints are saved before the stopped downloads leave the status report, so that clients never see them without
+        # progress.
         await self._checkpoints.save(self._aria2.downloads, plan, loop_time())
         return await self._runner.carry_out(plan)
 
@@ -416,7 +443,7 @@ class Worker:
         await self._errors.report()
 
     async def _propose(self, commands: list[Command]) -> bool:
-        """Return whether any of the commands has reached the log."""
+        """Propose the commands and handle their outcomes. Return whether any of them has reached the log."""
         outcomes = await self._errors.propose(commands)
         for command, outcome in outcomes:
             if isinstance(outcome, Refusal):
@@ -431,13 +458,17 @@ class Worker:
         return bool(outcomes)
 
     async def _measure_spares(self, state: ClusterState) -> None:
+        """Measure the partial downloads that this node keeps of tasks that have started over on another node."""
         stopped = (state.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
         spares = [task.id for task in stopped if task and self._replica.node_id in task.spare_nodes]
         await self._staging.measure_spares(spares, self._errors.guard)
 
     async def _withdraw(self, misplaced: Sequence[Task]) -> None:
-        """Return misplaced tasks to the leader once the state has this node's current tags. Before that, the leader
-        would assign them here again."""
+        """Return tasks to the leader that may not run on this node because of their tags or their pin.
+
+        This waits until the cluster state has this node's current name and tags, or the leader would assign the tasks here
+        again.
+        """
         member = self._replica.state.members.get(self._me.id)
         if member is None or (member.name, member.tags) != (self._me.name, self._me.tags):
             return
@@ -446,7 +477,7 @@ class Worker:
             await self._propose([Withdraw(task.id, task.attempt, self._misplaced_reason(task)) for task in stopped])
 
     async def _make_room(self, tasks: Sequence[Task]) -> None:
-        """Return stalled downloads to the leader if other tasks wait for their slots. They get another turn later."""
+        """Return stalled downloads to the leader if other tasks wait for their slots. The leader assigns them again later."""
         now = loop_time()
         running = {
             AttemptRef(task.id, task.attempt): download
