@@ -1,10 +1,11 @@
-"""Preview, add and synchronize groups."""
+"""Preview, add and synchronize groups: folders, models and named lists of links."""
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass, field
 from secrets import token_hex
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -51,21 +52,42 @@ from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.submit import PLACEHOLDER, Submissions, patched_schedule
 
-KEPT_LISTINGS, KEEP_LISTING_S = 4, 600.0
-"""A user chooses files from a preview within minutes. A listing takes 2 MB of memory, and the rest of it is on the disk."""
+KEPT_LISTINGS = 4
+"""Number of listings from previews that are kept for the request that follows. Each takes 2 MB of memory, and some disk."""
+
+KEEP_LISTING_S = 600.0
+"""Seconds for which the listing of a preview is kept. A user chooses files from a preview within minutes."""
 
 _EDITED_FIELDS = ("priority", "tags", "prefer_tags", "node", "copies", "max_attempts", "not_before")
-"""A repeated request changes these if it sets them."""
+"""The fields that a request for an existing group changes in that group, if the request sets them."""
 
 _NOT_DEFAULTS = ("url", "urls", "torrent", "metalink", "out", "checksum")
+"""The fields that describe a single file, and so are refused in the `defaults` of a group."""
+
+
+class _SpaceCheck(NamedTuple):
+    """Whether a group fits on its targets, judged by the target that will be the fullest."""
+
+    free_bytes: int | None
+    """The free space of that target now; None if no target has reported its disk."""
+    problem: str
+    """A message if the files can't fit; else empty."""
+
+
+class _TargetSpace(NamedTuple):
+    """The free disk space of a target node, and the bytes that a group needs there at least."""
+
+    free: int
+    needed: int
+    node_name: str
 
 
 @dataclass(frozen=True, kw_only=True)
 class Groups:
-    """`localhost_links`: None if links to this machine need no permission.
+    """Answers the requests that preview, add and synchronize groups.
 
-    The methods raise `InvalidInput`, `ListingFailed`, and `Duplicate` if another group has the folder.
-    `by_owner`: see `localhost_links`.
+    The methods raise `InvalidInput`, `ListingFailed`, and `Duplicate` if another group has the same destination folder. Their
+    argument `by_owner` tells that the request comes from this node's owner, whose links may lead to this machine.
     """
 
     replica: Replica
@@ -80,14 +102,17 @@ class Groups:
     origin_probe: OriginProbe
     clock: Clock
     localhost_links: LocalhostLinks | None
+    """The permissions for links to this machine; None if such links need no permission."""
     hub_choice: HubChoice
     _previews: dict[str, tuple[TaskSpec, Listing]] = field(default_factory=dict)
+    """Recent listings by the id that the client got, each with the request for which it was made."""
     _list_locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    """A lock for each named list that a request is adding links to, by name."""
 
     async def preview(self, request: GroupCreate, *, by_owner: bool) -> GroupPreview:
-        """Return what `add` would do."""
+        """Return what `add` would do with this request, without changing anything."""
         async with self._planned(request, by_owner, tree := Tree()) as plan:
-            free_bytes, problem = await self._space(plan)
+            space = await self._estimate_space(plan)
             is_everywhere = plan.spec.copies == ALL
             return GroupPreview(
                 name=plan.spec.out or "",
@@ -102,22 +127,27 @@ class Groups:
                 tree=tree.entries(),
                 deliver_to_name=ALL if is_everywhere else self.replica.state.name_of(plan.target or ""),
                 keepers=self._names(list(self._folders) if is_everywhere else self._keepers(plan)),
-                free_bytes=free_bytes,
-                **text_fields("space_problem", problem),
+                free_bytes=space.free_bytes,
+                **text_fields("space_problem", space.problem),
                 group=plan.id if plan.known else None,
                 changes=plan.changes(),
             )
 
     async def add(self, request: GroupCreate, *, by_owner: bool) -> GroupResult:
-        """Add a group, or synchronize the one with this link. Committed when this returns. Raises `NotEnoughSpace`."""
-        # A script may add the links of a list in parallel, and all but one request would be refused as outdated.
+        """Add a group, or synchronize the existing group that has the same link. Raises `NotEnoughSpace`.
+
+        The change is committed when this returns.
+        """
+        # Requests for the same named list run one at a time. A script may add its links in parallel, and all requests but one
+        # would otherwise be refused as outdated.
         lock = self._list_locks.setdefault(request.name or "", asyncio.Lock()) if request.text else nullcontext()
         async with lock, self._planned(request, by_owner) as plan:
             if not plan.selected.count:
                 raise InvalidInput("group.nothing_selected", total=plan.excluded_count, field="include")
             await self._check_space(plan, request.defaults.force)
             new_keepers = self._names(self._new_keepers(plan)) if plan.known else []
-            await (self._commit_sync if plan.known else self._commit_new)(plan, paused=request.defaults.paused)
+            commit = self._commit_sync if plan.known else self._commit_new
+            await commit(plan, paused=request.defaults.paused)
         self._previews.pop(plan.listing_id, None)
         task = self.task_actions.show(plan.id)
         return GroupResult(
@@ -130,6 +160,7 @@ class Groups:
         )
 
     def _suggests_hf_cache(self, plan: Plan) -> bool:
+        """Return whether to tell the user about `hf_cache`: no node uses that setting, and this is the first hub model."""
         state = self.replica.state
         if plan.known or plan.group.source != SOURCE or any(member.hf_cache for member in state.members.values()):
             return False
@@ -137,7 +168,10 @@ class Groups:
         return not any(other.source == SOURCE and not other.is_mirrored for other in others)
 
     async def sync(self, task_id: str, request: SyncRequest) -> GroupResult:
-        """List a group's folder again. Committed when this returns. Raises `TaskNotFound` and `NotEnoughSpace`."""
+        """List a group's source again, and fetch what is new. Raises `TaskNotFound` and `NotEnoughSpace`.
+
+        The change is committed when this returns. A named list has no source, so it can only have files excluded.
+        """
         group = self.task_actions.find(task_id)
         if not (group.listing and (group.spec.urls or request.exclude)):
             raise InvalidInput(
@@ -157,13 +191,16 @@ class Groups:
             if not request.dry_run:
                 await self._check_space(plan, request.force)
                 await self._commit_sync(plan, paused=False)
-        problem = (await self._space(plan))[1] if request.dry_run else ""
+        problem = (await self._estimate_space(plan)).problem if request.dry_run else ""
         return GroupResult(
             task=self.task_actions.show(plan.id), changes=plan.changes(), **text_fields("space_problem", problem)
         )
 
     async def scheduled_sync(self, group: Task) -> list[Command]:
-        """List a group's folder again, and return the commands that record this and fetch what is new. Raises like `sync`."""
+        """List a group's source again for its schedule, and return the commands that record the check and fetch what is new.
+
+        Raises the same errors as `sync`.
+        """
         assert group.listing is not None
         assert group.spec.sync_schedule is not None
         spec, replaces = self.credentials.decrypt(group.spec), group.spec.sync_schedule.replaces
@@ -187,6 +224,7 @@ class Groups:
 
     @asynccontextmanager
     async def _planned(self, request: GroupCreate, by_owner: bool, tree: Tree | None = None) -> AsyncIterator[Plan]:
+        """Validate a request, list its source, and yield the resulting plan. The plan's draft is closed after the block."""
         if tag := quantization_of((request.url or "").strip(), self.hub_choice.address(request.hub)):
             request = replace(request, include=[*request.include, f":{tag.upper()}"])
         requested = self._validate(request)
@@ -194,7 +232,7 @@ class Groups:
         spec = replace(with_defaults(requested, self.replica.state), sync_schedule=schedule)
         groups = self._groups_like(spec)
         target = requested.deliver_to or self._implied_target(spec, groups)
-        known = self._choose(spec, groups, target)
+        known = self._group_to_sync(spec, groups, target)
         with closing(Draft((known and known.listing) or StoredListing(), self.clock.now())) as draft:
             plan = Plan(
                 id=known.id if known else token_hex(8),
@@ -206,7 +244,7 @@ class Groups:
                 tree=tree,
             )
             if known:
-                self._repeat(plan, known, request)
+                self._merge_into_known(plan, known, request)
             if request.text is None:
                 await self._plan_folder(plan, request, _group_of(requested), by_owner)
             else:
@@ -214,13 +252,14 @@ class Groups:
                 await ListPlanner(plan, self.downloaded).add_links(request.text, request.defaults)
             yield plan
 
-    def _repeat(self, plan: Plan, known: Task, request: GroupCreate) -> None:
-        """Give the plan the spec of the known group, with the edit and the patterns of the request."""
+    def _merge_into_known(self, plan: Plan, known: Task, request: GroupCreate) -> None:
+        """Base the plan on the existing group `known`, with the request's edits and file patterns applied to it."""
         requested = plan.spec
         plan.patch = _patch_of(request, requested)
         plan.login = (split(requested.urls[0]).login or "") if requested.urls else ""
         plan.spec = self.credentials.decrypt(self.submissions.patched(known, plan.patch, plan.login))
-        # The user may not even know of the group, which anybody can have added with a proxy.
+        # The request's secrets must not take another route than it asks for. The user may not even know of the existing
+        # group, which anybody can have added with a proxy.
         if added_secrets(self.credentials.decrypt(known.spec), requested) and not has_same_route(requested, plan.spec):
             raise InvalidInput("group.other_route", id=known.id, name=name_of(known), field="options")
         plan.is_suspect = self.replica.state.lock is not None and self.replica.state.is_unowned(known)
@@ -235,8 +274,8 @@ class Groups:
             plan.group = path_patterns.extended(plan.group, added)
 
     def _absorb_twins(self, plan: Plan, known: Task) -> None:
-        """Find the plan's `twins`, and give it their patterns and their number of copies."""
-        if not known.spec.urls:  # Two lists with one name have different links.
+        """Find duplicates of `known` that share a keeper (`Plan.twins`), and add their patterns and `copies` to the plan."""
+        if not known.spec.urls:  # Two named lists with the same name are no duplicates, because their links differ.
             return
         folders = self._folders
         keepers = set(folders if plan.spec.copies == ALL else self._keepers(plan))
@@ -248,8 +287,10 @@ class Groups:
                 plan.spec = replace(plan.spec, copies=plan.spec.copies or other.spec.copies)
 
     async def _plan_folder(self, plan: Plan, request: GroupCreate, requested: GroupSpec, by_owner: bool) -> None:
+        """Fill in the plan for a request to add a folder or model. `requested` has the request's own file patterns."""
         path_patterns.check(plan.group)
-        # Anybody may have edited the headers of a known group, so the owner's request covers only what it contains.
+        # The owner's request permits links to this machine only for what it contains itself, because anybody may have edited
+        # the headers of an existing group.
         if (links := self.localhost_links) and by_owner and (not plan.known or links.servers_of(plan.known)):
             plan.local_servers = await links.own_servers(plan.spec)
         listing = await self._list(plan, request)
@@ -260,6 +301,7 @@ class Groups:
         await self._compare(plan, listing, requested, quantizations)
 
     async def _plan_sync(self, plan: Plan, group: Task, exclude: list[str]) -> None:
+        """Fill in the plan for synchronizing `group` with a new listing of its source, leaving out the `exclude` patterns."""
         plan.group = path_patterns.excluding(plan.group, exclude)
         path_patterns.check(plan.group)
         task_validation.check_before_download(group.id, plan.spec)
@@ -276,6 +318,7 @@ class Groups:
     async def _compare(
         self, plan: Plan, listing: Listing, requested: GroupSpec, quantizations: gguf.Quantizations
     ) -> None:
+        """Name and validate the planned group, and compare the source's listing with the files that the group has."""
         plan.listing = listing
         plan.spec = replace(plan.spec, out=plan.spec.out or self._free_name(plan.spec, listing))
         plan.group = replace(plan.group, source=listing.source, revision=listing.revision)
@@ -285,7 +328,10 @@ class Groups:
             plan.repository_files = listing.tree
 
     def _free_name(self, spec: TaskSpec, listing: Listing) -> str:
-        """Return the name for a new group. A model avoids the folders of other sources on all nodes, where it may go later."""
+        """Return the folder name for a new group.
+
+        A model gets a name that no group from another source uses on any node, because it may be copied there later.
+        """
         if listing.source != SOURCE:
             return listing.name
         state, source = self.replica.state, _source_of(spec)
@@ -298,7 +344,7 @@ class Groups:
         return name
 
     def _validate(self, request: GroupCreate) -> TaskSpec:
-        """Return the group as it is requested, with decrypted secrets. It may have no name yet."""
+        """Validate a request, and return the spec of the requested group with decrypted secrets. It may have no name yet."""
         defaults = request.defaults
         if (request.url is None) == (request.text is None):
             raise InvalidInput("group.url_or_text", field="url")
@@ -322,20 +368,21 @@ class Groups:
         return replace(spec, group=group)
 
     def _implied_target(self, spec: TaskSpec, groups: list[Task]) -> str:
-        """Return the target of a request that names none. `groups`: those with its link."""
+        """Return the target node for a request that names none. `groups` are the existing groups with the same link."""
         copies = (group.copy_in(self.replica.folder) for group in groups)
         is_passing_through = any(copy and copy.surplus for copy in copies)
         if groups and self.replica.standalone and not is_passing_through:
-            return self.replica.node_id  # The cluster has the folder, so a user who adds it on a trip needs it here.
+            # The cluster has this folder already, so a user who adds it while away from the cluster needs it on this node.
+            return self.replica.node_id
         return spec.deliver_to or spec.node or self._default_target()
 
-    def _choose(self, spec: TaskSpec, groups: list[Task], target: str) -> Task | None:
-        """Return the one of `groups` that a request synchronizes; None if it needs one of its own."""
+    def _group_to_sync(self, spec: TaskSpec, groups: list[Task], target: str) -> Task | None:
+        """Return which of the existing `groups` a request for `target` synchronizes; None if it needs a new group."""
         folders = self._folders
         targets = set(named_folders(target, folders))
         kept = [group for group in groups if not targets.isdisjoint(keeping_folders(group, folders))]
         if kept:
-            # Of two groups in one folder, the one with the later listing has the newer files.
+            # If two groups share a folder, the one with the later listing has the newer files.
             twins = (group for group in kept if group.spec.path == kept[0].spec.path)
             return max(twins, key=lambda group: _group_of(group.spec).listing.listed_at)
         # A removed node may come back, and a download of the current files must not replace those that it has kept.
@@ -346,7 +393,10 @@ class Groups:
         return next(alike, None)
 
     def _groups_like(self, spec: TaskSpec) -> list[Task]:
-        """Return the groups with this link, and with this user, name and `dir` if they are given; the oldest first."""
+        """Return the groups with the same link as `spec`, the oldest first.
+
+        If `spec` has a user name, a folder name or a `dir`, these must match, too.
+        """
         spec, state = self.credentials.encrypt(spec), self.replica.state
         source, user = _source_of(spec), _user_of(spec)
 
@@ -359,7 +409,7 @@ class Groups:
         return sorted((group for group in groups if matches(group.spec)), key=lambda group: group.seq)
 
     def _default_target(self) -> str:
-        """Return this node, or the one with the most space if this one is drained."""
+        """Return this node's id, or if this node is drained, the id of the available node with the most free space."""
         me = self.replica.state.members.get(self.replica.node_id, self.local_node.member)
         if me.drain_until is None:
             return me.id
@@ -367,7 +417,7 @@ class Groups:
         return max(nodes, key=lambda node: (node.view.online, node.view.member.drain_until is None, node.free)).id
 
     async def _list(self, plan: Plan, request: GroupCreate) -> Listing:
-        """Return the listing that the request names if it has all that the plan needs, else a new one."""
+        """Return the source's listing: the one kept from the request's preview if that covers the plan, or else a new one."""
         if (kept := self._previews.get(request.listing)) and _covers(kept[0], plan.spec):
             plan.listing_id = request.listing
             return kept[1]
@@ -381,6 +431,7 @@ class Groups:
         return listing
 
     def _check_group(self, plan: Plan) -> None:
+        """Raise an error if the planned group's folder name or size is invalid, or if another group has its folder."""
         task_validation.validate_folder(plan.spec.path, "name")
         task_validation.validate_size(self.credentials.encrypt(plan.spec))
         placed = replace(plan.spec, deliver_to=plan.target)
@@ -395,12 +446,16 @@ class Groups:
         return folders_of(self.replica.state.members)
 
     def _old_keepers(self, plan: Plan) -> list[str]:
+        """Return the ids of the download folders that already keep the plan's existing group or its duplicates."""
         groups = [plan.known, *plan.twins] if plan.known else []
         return list(dict.fromkeys(folder for group in groups for folder in keeping_folders(group, self._folders)))
 
     def _new_keepers(self, plan: Plan) -> list[str]:
-        """Return the targets that don't keep the group, or may not stay keepers: `copies` may choose another folder before
-        one has all files, and a move takes the files away."""
+        """Return the ids of the plan's target folders that are not yet permanent keepers of the group.
+
+        A keeper is not permanent if a move is taking its files away, or if the rule `copies` has chosen it and may still
+        choose another folder, because it doesn't have all files yet.
+        """
         copies = plan.known.copies if plan.known else ()
         unsure = {copy.folder for copy in copies if copy.job is CopyJob.RULE and not copy.arrived_at}
         lasting = set(self._old_keepers(plan)) - unsure - {copy.replaces for copy in copies}
@@ -410,13 +465,14 @@ class Groups:
         return list(dict.fromkeys(self._old_keepers(plan) + self._new_keepers(plan)))
 
     def _names(self, keepers: list[str]) -> list[str]:
+        """Return the name of one node for each of these download folders, sorted."""
         folders = self._folders
         return sorted(folders[keeper].members[0].name for keeper in keepers)
 
-    async def _space(self, plan: Plan) -> tuple[int | None, str]:
-        """Return the free bytes of the target that will be the fullest, and a message if its files can't fit.
+    async def _estimate_space(self, plan: Plan) -> _SpaceCheck:
+        """Estimate whether the group's files fit on the nodes that the request names as targets.
 
-        Other keepers refuse nothing, because the group doesn't wait for them.
+        Other keepers are not checked, because the group doesn't wait for them.
         """
         nodes = decisions.candidates(self.replica.state, self.node_status.views())
         targets = named_folders(plan.target or plan.spec.deliver_to, self._folders)
@@ -424,15 +480,18 @@ class Groups:
         for node in holders_of([keeper for keeper in self._keepers(plan) if keeper in targets], nodes):
             if node.view.report and node.view.report.disk_free == UNKNOWN_FREE:
                 continue
-            needs.append((max(0, node.free), await self._least_need(plan, node), node.view.member.name))
+            needs.append(_TargetSpace(max(0, node.free), await self._least_need(plan, node), node.view.member.name))
         if not needs:
-            return None, ""
-        free, size, name = min(needs, key=lambda need: need[0] - need[1])
-        problem = message("group.no_space", size=format_size(size), free=format_size(free), node=name)
-        return free, problem if size > free else ""
+            return _SpaceCheck(None, "")
+        free, needed, node_name = min(needs, key=lambda target: target.free - target.needed)
+        problem = message("group.no_space", size=format_size(needed), free=format_size(free), node=node_name)
+        return _SpaceCheck(free, problem if needed > free else "")
 
     async def _least_need(self, plan: Plan, node: Candidate) -> int:
-        """Return the bytes that a node needs at least. It finds the exact number itself before it begins; see `GroupSpace`."""
+        """Return a lower bound for the disk space in bytes that the plan needs on `node`.
+
+        The node works out the exact number itself before it begins; see `GroupSpace`.
+        """
         total = plan.draft.files.total_bytes
         if node.view.member.folder in self._old_keepers(plan):
             new, replacement = plan.new.total_bytes, plan.replacement_bytes
@@ -445,7 +504,7 @@ class Groups:
         return new + replacement
 
     async def _check_space(self, plan: Plan, force: bool) -> None:
-        if not force and (problem := (await self._space(plan))[1]):
+        if not force and (problem := (await self._estimate_space(plan)).problem):
             raise NotEnoughSpace(problem)
 
     # -- committing ---------------------------------------------------------------------------------------------
@@ -456,11 +515,11 @@ class Groups:
         await self.replica.change(Submit(plan.id, await self._stored(plan, plan.spec), paused=paused))
 
     async def _commit_sync(self, plan: Plan, *, paused: bool) -> None:
-        """Run the group again if that has a purpose. Otherwise, only edit it."""
+        """Commit the plan for an existing group: run the group again if there is anything to do, or else only edit it."""
         assert plan.known is not None
         target = plan.target if self._new_keepers(plan) else None
         is_stuck = plan.known.state in INACTIVE or self._waits_for_other_nodes(plan.known)
-        # Only a run ends the problem that a scheduled check has recorded.
+        # A problem that a scheduled check has recorded is only cleared by running the group.
         must_run = bool(target or plan.twins or plan.known.sync_problem) or plan.changes_files or is_stuck
         if not target and (target := self._waiting_keeper(plan, must_run)):
             must_run = True
@@ -472,7 +531,7 @@ class Groups:
         if current.spec.group != plan.known.spec.group or request_of(current.spec) != request_of(plan.known.spec):
             raise Conflict("group.changed")
         spec = self.credentials.decrypt(self.submissions.patched(current, plan.patch, plan.login))
-        if must_run and not spec.urls:  # the entries have the rest now
+        if must_run and not spec.urls:  # The headers and the other options of a named list have moved into its entries.
             spec = replace(spec, headers=(), options=shared_options(spec.options))
         stored = await self._stored(plan, replace(spec, group=plan.group, copies=spec.copies or plan.spec.copies))
         if must_run:
@@ -482,13 +541,15 @@ class Groups:
             await self.replica.change(Edit(plan.id, stored, spec_hash(current.spec)))
 
     async def _store_tree(self, plan: Plan) -> None:
+        """Store the list of all files of a model's repository, if the plan has one, and refer to it in `GroupSpec.tree`."""
         if (files := plan.repository_files) is not None:
             plan.group = replace(plan.group, tree=await self.listings.store_page(files) if files else "")
 
     def _waiting_keeper(self, plan: Plan, must_run: bool) -> str | None:
-        """Return the request's target, or else this node, if it keeps an earlier version and waits for the next one.
+        """Return the request's target (or else this node) if it is a keeper that must still get the group's newer files.
 
-        The cluster must know of that request, because this keeper goes on from the server if it loses the others.
+        Otherwise return None. The cluster must know that the user has asked for this keeper, because it then continues from
+        the server if it loses contact with the other nodes.
         """
         assert plan.known is not None
         target = plan.target or self.replica.node_id
@@ -505,7 +566,7 @@ class Groups:
         return self.replica.standalone and is_waiting and group.assigned_to != self.replica.node_id
 
     async def _stored(self, plan: Plan, spec: TaskSpec) -> TaskSpec:
-        """Return the spec for the log, and permit its link if that leads to this machine."""
+        """Return the spec in the encrypted form for the log. If its link leads to this machine, also save the permission."""
         stored = self.credentials.encrypt(spec)
         task_validation.validate_size(stored)
         if self.localhost_links and plan.local_servers:
@@ -515,6 +576,7 @@ class Groups:
 
 
 async def _quantizations_in(listing: Listing, group: GroupSpec) -> gguf.Quantizations:
+    """Match the quantization tags in the group's patterns, such as `:Q4_K_M`, to the GGUF files of the listing."""
     if not gguf.tags_of(group):
         return gguf.Quantizations(group, [])
     paths = [entry.path async for _, entry in in_turns(listing.entries) if gguf.is_gguf(entry.path)]
@@ -522,7 +584,10 @@ async def _quantizations_in(listing: Listing, group: GroupSpec) -> gguf.Quantiza
 
 
 def _patch_of(request: GroupCreate, requested: TaskSpec) -> TaskPatch:
-    """Return the fields that a repeated request sets. The secrets of a list are only for its own links."""
+    """Return the edit that a request makes to an existing group: the fields that the request sets.
+
+    For a named list, the edit has no headers and secret options, because these are only for the links of this request.
+    """
     names = (*_EDITED_FIELDS, "headers", "options") if request.url else _EDITED_FIELDS
     unset = TaskCreate()
     fields = {name: value for name in names if (value := getattr(request.defaults, name)) != getattr(unset, name)}
@@ -550,11 +615,15 @@ def _has_same_selection(first: TaskSpec, second: TaskSpec) -> bool:
 
 
 def _source_of(group: TaskSpec) -> list[str]:
+    """Return the group's link in a normalized form, for comparing groups. The list is empty for a named list."""
     return [normalize_url(url).rstrip("/") for url in group.urls]
 
 
 def _user_of(group: TaskSpec) -> str:
-    """Return the user name of an encrypted spec; empty if it is a token, which may be renewed."""
+    """Return the user name with which an encrypted spec logs in; empty if there is none or it is a secret token.
+
+    A token can't identify an account, because it may be renewed.
+    """
     link = split("".join(group.urls))
     option = "http-user" if link.scheme.startswith("http") else "ftp-user"
     user = decoded((link.login or "").partition(":")[0]) or group.options.get(option, "")
@@ -562,5 +631,5 @@ def _user_of(group: TaskSpec) -> str:
 
 
 def _covers(listed: TaskSpec, wanted: TaskSpec) -> bool:
-    """Return whether the listing for one request has all files of another, with their sizes."""
+    """Return whether a listing that was made for the request `listed` has all files, with sizes, that `wanted` selects."""
     return path_patterns.covers(_group_of(listed), _group_of(wanted)) and request_of(listed) == request_of(wanted)

@@ -1,4 +1,4 @@
-"""Find out which files of a group its keepers have, page by page."""
+"""Find out which files of a group the nodes have downloaded, one page of the listing at a time."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,39 +21,56 @@ from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import Listings
 
 ROWS_TIMEOUT_S = 30.0
-"""A node looks at each file of the page, perhaps on a disk that must spin up first."""
+"""Seconds to wait for a node's manifest rows of one page. The node looks at each file, and its disk may have to spin up."""
 
 _Rows = dict[int, FileRow]
+"""The manifest rows of one download folder for one page of a listing, by file number."""
 
 
 class KnownFile(NamedTuple):
-    """An entry of a group, and how far its download has come."""
+    """An entry of a group's listing, together with what the nodes report about its file."""
 
     entry: Entry
     is_downloaded: bool
-    """A node has the version that the entry asks for."""
+    """Whether a node has the version of the file that the entry asks for."""
     may_exist: bool
-    """It is downloaded, or a node that can't be asked may have it."""
+    """Whether the file is downloaded, or may be on a node that can't be asked now."""
     needs_retry: bool
-    """It has failed, or a keeper lacks it and is not about to get it."""
+    """Whether the file has failed, or a keeper lacks it and is not about to get it."""
     size: int | None
-    """In bytes: the size of the download if there is one, else the listed size."""
+    """The size in bytes of the downloaded file if there is one, or else the listed size."""
     validator: str = ""
     """The ETag or Last-Modified of the download."""
     is_taken_away: bool = False
-    """It was downloaded, and a user has deleted or moved it everywhere. A request for other files must not bring it back."""
+    """Whether a user has deleted or moved the downloaded file everywhere. A request for other files must not bring it back."""
     is_restored: bool = False
-    """`entry` describes the version on the disk, and not the later one in the stored listing."""
+    """Whether `entry` has been reset to the version on the disk, because the download of a newer version was canceled."""
+
+
+class _PageEvidence(NamedTuple):
+    """The available information about which download folders have the files of one page."""
+
+    answers: list[_Rows]
+    """The rows of each folder whose node has answered."""
+    settled: list[_Rows]
+    """The answers of the keepers that are not about to fetch any more files."""
+    unasked: list[Copy]
+    """The copies that may have files, but whose nodes could not be asked."""
 
 
 @dataclass(frozen=True)
 class DownloadedFiles:
+    """Asks the nodes which files of a group they have, so that a request can be compared with those files."""
+
     replica: Replica
     listings: Listings
     task_files: TaskFiles
 
     async def pages(self, group: Task | None) -> AsyncIterator[list[KnownFile]]:
-        """Yield all entries of a group, also the dropped ones. Raises `Unavailable` if its listing can't be read."""
+        """Yield each page of the group's listing, with the download status of every entry, including dropped entries.
+
+        Raises `Unavailable` if the listing can't be read.
+        """
         if group is None or group.listing is None:
             return
         await self.task_files.refresh(group)  # Only reading a file can tell whether an edit has changed it.
@@ -67,17 +84,15 @@ class DownloadedFiles:
             rows = await self._rows(group, numbers_of_page(index), nodes)
             # Asking a silent node again would take its timeout for each page.
             nodes = {folder: nodes[folder] for folder in rows}
-            hidden = [copy for copy in copies if copy.folder not in rows and _may_have_files(group, copy)]
+            unasked = [copy for copy in copies if copy.folder not in rows and _may_have_files(group, copy)]
             settled = [
                 rows[copy.folder] for copy in copies if copy.folder in rows and _is_settled(group, copy, keepers)
             ]
-            yield [
-                _known_file(group, number, entry, list(rows.values()), settled, hidden)
-                async for number, entry in in_turns(entries.items())
-            ]
+            evidence = _PageEvidence(list(rows.values()), settled, unasked)
+            yield [_judge_file(group, number, entry, evidence) async for number, entry in in_turns(entries.items())]
 
     async def entries(self, group: Task | None) -> AsyncIterator[Entry]:
-        """Yield the entries like `pages`, but without asking any keeper."""
+        """Yield all entries of the group's listing, including dropped entries, without asking any node about their files."""
         if group is None or group.listing is None:
             return
         for index in range(len(group.listing.pages)):
@@ -86,14 +101,17 @@ class DownloadedFiles:
                 yield entry
 
     async def bytes_below(self, group_id: str, path: str, node: str) -> int:
-        """See `TaskFiles.bytes_below`. A node that doesn't answer counts as having none."""
+        """Return the disk space in bytes that the files below `path` take on `node`; 0 if the node doesn't answer."""
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(ROWS_TIMEOUT_S):
                 return await self.task_files.bytes_below(group_id, path, node)
         return 0
 
     async def _rows(self, group: Task, numbers: range, nodes: dict[str, str]) -> dict[str, _Rows]:
-        """Return the rows of the folders whose node answers."""
+        """Return the manifest rows of these file numbers, by folder id, for each folder whose node answers.
+
+        `nodes` maps the id of each download folder to the id of the node to ask.
+        """
         rows: dict[str, _Rows] = {}
 
         async def ask(folder: str) -> None:
@@ -112,37 +130,55 @@ def _may_have_files(group: Task, copy: Copy) -> bool:
 
 
 def _is_settled(group: Task, copy: Copy, keepers: list[str]) -> bool:
-    """Return whether the copy is that of a keeper that has had all files, or has stopped fetching them."""
+    """Return whether the copy belongs to a keeper that has had all files, or has stopped fetching them."""
     has_stopped = group.state in INACTIVE or copy.error.startswith(NO_ROOM)
     return copy.folder in keepers and (has_stopped or copy.state is not CopyState.PARTIAL)
 
 
-def _known_file(
-    group: Task, number: int, entry: Entry, answers: list[_Rows], settled: list[_Rows], hidden: list[Copy]
-) -> KnownFile:
-    """`answers`: of all folders that could be asked. `hidden`: the other copies that may have files."""
-    is_hidden = bool(hidden)
-    if not answers:
-        # A completed group has lost its files if all its keepers have left the cluster.
-        needs_retry = group.state in (INACTIVE if is_hidden else FINAL)
-        return KnownFile(entry, is_hidden and not entry.is_dropped, is_hidden, needs_retry, entry.size)
-    found = [rows[number] for rows in answers if number in rows]
+def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence) -> KnownFile:
+    """Return the download status of the group's file with this number."""
+    if not evidence.answers:
+        return _file_without_answers(group, entry, may_exist=bool(evidence.unasked))
+    found = [rows[number] for rows in evidence.answers if number in rows]
     if stored := next((row for row in found if _has_file(row, entry)), None):
-        is_lacking = not all(_has_file(rows.get(number), entry) for rows in settled)
-        return KnownFile(entry, True, True, is_lacking, stored.file.size, stored.file.validator)
+        is_lacking = not all(_has_file(rows.get(number), entry) for rows in evidence.settled)
+        return KnownFile(
+            entry,
+            is_downloaded=True,
+            may_exist=True,
+            needs_retry=is_lacking,
+            size=stored.file.size,
+            validator=stored.file.validator,
+        )
     if group.state is TaskState.CANCELED and (older := next((row for row in found if _is_older(row, entry)), None)):
-        # The user has canceled its replacement, so another one needs `--replace` again.
+        # The user has canceled the replacement of this file, so the entry goes back to the version on the disk. Replacing the
+        # file needs `--replace` again.
         file = older.file
         kept = replace(entry, size=file.size, checksum=file.checksum or None, version="", changed_at=file.changed_at)
-        return _known_file(group, number, kept, answers, settled, hidden)._replace(is_restored=True)
-    # A row for an older version only waits to be replaced.
+        return _judge_file(group, number, kept, evidence)._replace(is_restored=True)
+    return _file_not_found(group, entry, found, evidence.unasked)
+
+
+def _file_without_answers(group: Task, entry: Entry, *, may_exist: bool) -> KnownFile:
+    """Return the status of a file if no node could be asked. `may_exist` tells that such a node may have the file."""
+    # A completed group has lost its files if all its keepers have left the cluster.
+    needs_retry = group.state in (INACTIVE if may_exist else FINAL)
+    is_downloaded = may_exist and not entry.is_dropped
+    return KnownFile(entry, is_downloaded, may_exist, needs_retry, entry.size)
+
+
+def _file_not_found(group: Task, entry: Entry, found: list[FileRow], unasked: list[Copy]) -> KnownFile:
+    """Return the status of a file that none of the answering nodes has. `found` has their manifest rows for the file."""
+    may_exist = bool(unasked)
+    # A row for an older version doesn't mean that the file is lost: it only waits to be replaced.
     is_lost = any(row.file.error or row.file.is_for(entry) for row in found)
-    is_missing = [row.fault.startswith("file_error.missing") for row in found if row.file.is_for(entry)]
-    is_taken_away = bool(is_missing) and all(is_missing) and not (is_hidden or entry.is_dropped)
+    faults = [row.fault for row in found if row.file.is_for(entry)]
+    is_missing_everywhere = bool(faults) and all(fault.startswith("file_error.missing") for fault in faults)
+    is_taken_away = is_missing_everywhere and not (may_exist or entry.is_dropped)
     # A keeper that has had all files since this one was listed must have it.
-    is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in hidden)
+    is_downloaded = not entry.is_dropped and any(copy.arrived_at > entry.changed_at for copy in unasked)
     needs_retry = is_lost or group.state in FINAL
-    return KnownFile(entry, is_downloaded, is_hidden, needs_retry, entry.size, is_taken_away=is_taken_away)
+    return KnownFile(entry, is_downloaded, may_exist, needs_retry, entry.size, is_taken_away=is_taken_away)
 
 
 def _is_older(row: FileRow, entry: Entry) -> bool:
@@ -152,7 +188,10 @@ def _is_older(row: FileRow, entry: Entry) -> bool:
 
 
 def _has_file(row: FileRow | None, entry: Entry) -> bool:
-    """A file that the user has edited counts, because a download would not take its place."""
+    """Return whether the manifest row shows that its folder has the entry's file in the wanted version.
+
+    A file that the user has edited counts, because a new download would not take its place.
+    """
     if row is None or not row.file.is_for(entry):
         return False
     return not row.fault or (row.fault.startswith(CHANGED) and not row.file.is_displaced)

@@ -1,4 +1,4 @@
-"""Compare the listing of a folder with the files that its group has, without changing anything."""
+"""Compare a new listing of a folder or model with the files that its group has, and record the differences in a plan."""
 
 import asyncio
 from collections.abc import Iterator
@@ -28,11 +28,17 @@ from ariacluster_node.system.concurrency import in_turns, run_all
 from ariacluster_node.tasks.listings import file_spec
 
 MAX_GONE_FILES = 500
-"""Their numbers must fit into the task. A folder with more counts as mixed."""
+"""Maximum number of files in `GroupSpec.gone`: files that a model keeps although its latest commit lacks them.
+
+Their numbers must fit into the task. A model with more is marked as `is_mixed` instead.
+"""
 
 
 class FolderPlanner:
-    """Fills in one plan. `requested`: the patterns of the request; only these files are checked for changes."""
+    """Fills in a plan by comparing the source's listing with the group's files.
+
+    `requested` has the file patterns of this request. Only the files that match them are checked for changes.
+    """
 
     def __init__(
         self,
@@ -50,17 +56,18 @@ class FolderPlanner:
         self._may_be_selected = path_patterns.folder_selector(plan.group)
         self._is_accepted = path_patterns.acceptor(plan.group)
         self._is_known = bytearray()
-        """For each number in the listing, whether the group has an entry with this path."""
+        """For each entry of the source's listing, by number, whether the group has an entry with the same path."""
         self._relinked_count = 0
+        """The number of unfinished files whose entries have been switched to the source's current link."""
         self._number = 0
-        """That of the group's file that was planned last."""
+        """The number of the group's file that was planned last."""
         self._gone: list[int] = []
         self._is_mixed = False
         self._valid_folder: str | None = None
         self._probe_deadline = loop_time() + LISTING_TIMEOUT_S
 
     async def run(self, downloaded: DownloadedFiles) -> None:
-        """Plan all files. Raises `ListingFailed`."""
+        """Plan the group's existing files, and then the files that are new at the source. Raises `ListingFailed`."""
         plan = self._plan
         if namesakes := self._listing.namesakes:
             async for entry in downloaded.entries(plan.known):
@@ -90,21 +97,28 @@ class FolderPlanner:
             plan.group = replace(plan.group, gone=tuple(self._gone), is_mixed=self._is_mixed)
 
     def _skip(self, entry: SkippedEntry) -> None:
-        """Count a skipped entry, unless the patterns want nothing of it anyway."""
+        """Count an entry of the source that can't be read or saved, unless the group's patterns exclude it anyway."""
         is_cut_off = len(entry.path) == MAX_SHOWN_CHARS
         if is_cut_off or self._may_be_selected(entry.path) or self._is_selected(entry.path):
             self._plan.draft.skipped.add(replace(entry, is_blocking=entry.is_blocking and not self._is_accepted(entry)))
 
     async def _add_page(self, page: list[KnownFile]) -> None:
+        """Plan one page of the group's existing files, and append their entries to the draft."""
         pairs = [(file, self._find(file.entry.path)) async for file in in_turns(page)]
         differences = await self._compare(pairs)
         async for file, listed in in_turns(pairs):
-            entry = self._updated(file, listed, differences.get(listed.path)) if listed else self._unlisted(file)
+            if listed:
+                entry = self._plan_listed_file(file, listed, differences.get(listed.path))
+            else:
+                entry = self._plan_unlisted_file(file)
             self._plan.draft.append(entry, is_changed=file.is_restored or entry != file.entry)
             self._compare_with_commit(entry, listed)
 
     def _compare_with_commit(self, entry: Entry, listed: Entry | None) -> None:
-        """Note a file that the listed commit doesn't have in this version. Its link can't tell, because it never changes."""
+        """Record if the listed commit of a model lacks the entry's file, or has another version of it.
+
+        This can't be told from the entry's link later, because the link of an unchanged file keeps naming an older commit.
+        """
         self._number += 1
         if entry.is_dropped:
             return
@@ -114,14 +128,17 @@ class FolderPlanner:
             self._is_mixed = True
 
     def _find(self, path: str) -> Entry | None:
-        """Return the source's entry for a path that the group has, if it is still selected."""
+        """Return the source's entry for a path that the group has; None if the path is gone or no longer selected."""
         if not (found := self._listing.entries.find(path)):
             return None
         self._is_known[found[0]] = True
         return found[1] if self._is_selected(path) else None
 
     async def _compare(self, pairs: list[tuple[KnownFile, Entry | None]]) -> dict[str, bool | None]:
-        """Return by path whether the source has another version; None if that is unknown."""
+        """Return for each path whether the source has another version of the file than the group; None if that is unknown.
+
+        If the listing doesn't tell, the server is asked for the file's ETag or date.
+        """
         differences: dict[str, bool | None] = {}
         undecided = []
         async for file, listed in in_turns(pairs):
@@ -145,8 +162,11 @@ class FolderPlanner:
             raise ListingFailed("group.slow_comparison") from None
         return differences
 
-    def _updated(self, file: KnownFile, listed: Entry, is_changed: bool | None) -> Entry:
-        """Count a file that both the group and the source have, and return its next entry."""
+    def _plan_listed_file(self, file: KnownFile, listed: Entry, is_changed: bool | None) -> Entry:
+        """Count a file that both the group and the source have, and return its entry for the group's next listing.
+
+        `is_changed` tells whether the source has another version, and is None if that is unknown.
+        """
         plan, old = self._plan, file.entry
         if old.is_dropped and not self._is_requested(old.path):
             return old
@@ -158,7 +178,7 @@ class FolderPlanner:
             plan.dropped.add(old)
             return replace(old, is_dropped=True)
         if not (file.is_downloaded or plan.group.revision) and old.url != (url := _without_login(listed).url):
-            # The key in the old link may have expired. Another key doesn't make it another file.
+            # The access key in the old link may have expired. A link with another key still leads to the same file.
             old = replace(old, url=url)
             plan.has_gaps = True
         # A link to a commit stays valid. Switching only the unfinished files would mix the parts of two models.
@@ -180,12 +200,15 @@ class FolderPlanner:
         return old
 
     def _current(self, old: Entry, listed: Entry) -> Entry:
-        """Return the entry for a file that nobody has. It takes the current link, which may have a new commit."""
+        """Return the entry for a file that no node has yet. It takes the source's current link, which may name a new commit."""
         is_same = (old.size, old.checksum, old.version) == (listed.size, listed.checksum, listed.version)
         return replace(_without_login(listed), changed_at=old.changed_at if is_same else self._plan.draft.listed_at)
 
-    def _unlisted(self, file: KnownFile) -> Entry:
-        """Count a file that is gone from the source or no longer selected. Drop it if the group can't complete with it."""
+    def _plan_unlisted_file(self, file: KnownFile) -> Entry:
+        """Count a file that is gone from the source or no longer selected, and return its entry for the next listing.
+
+        The entry is dropped if the group could not complete with it.
+        """
         plan, old = self._plan, file.entry
         if old.is_dropped:
             return old
@@ -196,19 +219,27 @@ class FolderPlanner:
             return old
         if self._is_requested(old.path) and not unread:
             plan.gone.add(replace(old, size=file.size))
-        # A file that is still to come may be in the commit that its link names.
-        is_expected = is_selected and bool(plan.group.revision) and not file.needs_retry
-        is_excluded_fault = file.needs_retry and not is_selected
-        # A keeper that can't be asked now may have the only copy.
-        is_kept = file.is_downloaded or (is_selected and file.may_exist)
-        if (is_kept or is_expected) and not (is_excluded_fault or self._is_in_the_way(old.path)):
+        if self._stays_in_group(file, is_selected=is_selected):
             plan.has_gaps |= file.needs_retry
             return old
         plan.dropped.add(old)
         return replace(old, is_dropped=True)
 
+    def _stays_in_group(self, file: KnownFile, *, is_selected: bool) -> bool:
+        """Return whether a file remains part of the group although the source's listing no longer offers it."""
+        if file.needs_retry and not is_selected:
+            return False
+        # A keeper that can't be asked now may have the only copy.
+        is_kept = file.is_downloaded or (is_selected and file.may_exist)
+        # A file of a model that is not downloaded yet may still be in the commit that its link names.
+        is_expected = is_selected and bool(self._plan.group.revision) and not file.needs_retry
+        return (is_kept or is_expected) and not self._is_in_the_way(file.entry.path)
+
     def _unread_place_of(self, path: str) -> SkippedEntry | None:
-        """Return the skipped entry that may hide a file, which then is not known to be gone."""
+        """Return the folder above `path`, or `path` itself, that could not be listed completely; None if there is none.
+
+        A file in such a place may be missing from the listing without being gone from the source.
+        """
         for place in ("", *accumulate(path.split("/"), "{}/{}".format)):
             if self._listing.entries.may_hide_files(shown(place)):
                 return SkippedEntry(shown(place), "")
@@ -220,7 +251,7 @@ class FolderPlanner:
         return entries.is_folder(path) or any(entries.find(parent) and self._is_selected(parent) for parent in parents)
 
     def _problem_of(self, listed: Entry) -> str:
-        """Return a message if a file can't be downloaded."""
+        """Return a message if the link or the folder name of a listed file is invalid; else an empty string."""
         folder = listed.path.rpartition("/")[0]
         try:
             task_validation.check_link(listed.url)
@@ -233,7 +264,7 @@ class FolderPlanner:
 
 
 def _without_login(listed: Entry) -> Entry:
-    """Return an entry as it is stored."""
+    """Return the entry without the user name and password in its link, which is how entries are stored."""
     if "@" in listed.url and (login := split(listed.url).login) is not None:
         return replace(listed, url=listed.url.replace(f"{login}@", "", 1))
     return listed

@@ -16,17 +16,23 @@ from ariacluster_node.state.replica import Replica
 
 @dataclass(frozen=True)
 class HubChoice:
-    """Users set `HF_ENDPOINT` to this cluster for all their programs. A node that obeyed it would ask itself in a circle."""
+    """Chooses the Hugging Face server that this node asks for models, and never chooses the cluster's own mirror.
+
+    Users set `HF_ENDPOINT` to this cluster for all their programs. A node that followed that variable would ask itself.
+    """
 
     replica: Replica
     credentials: CredentialStore
     default_hub: str
-    """The node's `HF_ENDPOINT`."""
+    """The value of `HF_ENDPOINT` in this node's environment."""
     own_names: Sequence[str]
-    """The further names that the owner has given to this node."""
+    """The additional host names that the owner has given to this node (`allow_host`)."""
 
     def address(self, requested: str = "") -> str:
-        """Return the address of the hub to ask, without a slash at its end."""
+        """Return the address of the hub to ask, without a trailing slash.
+
+        The order of preference is `requested`, the setting `hf_endpoint`, this node's `HF_ENDPOINT`, and Hugging Face itself.
+        """
         for candidate in (requested, self.replica.state.settings.hf_endpoint, self.default_hub):
             address = normalize_hub(candidate)
             if address and not self.is_own_mirror(address):
@@ -34,15 +40,19 @@ class HubChoice:
         return DEFAULT_HUB
 
     def mirror_headers(self) -> tuple[str, ...]:
-        """Return the headers with which the mirror asks `address()`: the setting `hf_token`, if it may be used."""
+        """Return the headers that the cluster's mirror sends to the hub: the setting `hf_token`, if it is safe to send."""
         state = self.replica.state
-        # A stranger may have named his own server while the cluster was open, on a node that was removed since.
+        # The token is not sent to an endpoint that no owner has set. A stranger may have entered their own server while the
+        # cluster was open, on a node that has been removed since.
         if not (state.lock and state.settings.hf_token) or "hf_endpoint" in unowned_settings(state):
             return ()
         return (f"Authorization: Bearer {self.credentials.decrypt_secret(state.settings.hf_token)}",)
 
     def is_own_mirror(self, address: str) -> bool:
-        """Return whether the address is that of a member's mirror. Nothing is looked up, so the member may be offline."""
+        """Return whether the address leads to the Hugging Face mirror of a node of this cluster.
+
+        No name is looked up and no request is sent, so this also works for a node that is offline.
+        """
         url = split(address.strip().rstrip("/"))
         if url.path != HUB_MIRROR:
             return False

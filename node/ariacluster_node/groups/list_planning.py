@@ -32,28 +32,30 @@ _NUMBER = re.compile(r"\.[0-9]+")
 
 
 class _Link(NamedTuple):
+    """A link of the request: the number of its line in the list, and the entry that it asks for."""
+
     line: int
     entry: Entry
 
 
 _Links = dict[tuple[str, tuple[str, ...], str], _Link]
-"""By link, mirrors and the path that the line asks for."""
+"""The links of a request, by their URL, their mirrors and the path that their line asks for."""
 
 
 def shared_options(options: dict[str, str]) -> dict[str, str]:
-    """Return the options that belong to a whole list, such as its speed limit. They tell a server nothing."""
+    """Return the options that apply to a named list as a whole, such as its speed limit. None of them is sent to a server."""
     return {name: value for name, value in options.items() if name in HARMLESS_OPTIONS}
 
 
 @dataclass(frozen=True)
 class ListPlanner:
-    """Fills in one plan."""
+    """Fills in the plan for a request that adds links to a named list, or excludes files from it."""
 
     plan: Plan
     downloaded: DownloadedFiles
 
     async def add_links(self, text: str, defaults: TaskCreate) -> None:
-        """Plan a list of links. Raises `InvalidInput` for its first invalid line."""
+        """Plan to add the links in `text` to the list. Raises `InvalidInput` for the first invalid line."""
         links = await self._read(text, defaults)
         with closing(EntryTable()) as taken:
             async for page in self.downloaded.pages(self.plan.known):
@@ -68,7 +70,7 @@ class ListPlanner:
                     self.plan.draft.append(entry, is_changed=entry != file.entry)
             numbers = Counter[str]()
             async for link in in_turns(links.values()):
-                entry = _with_free_path(link, taken, numbers)
+                entry = _claim_path(link, taken, numbers)
                 self.plan.select(entry)
                 self.plan.count_new(entry)
                 self.plan.draft.append_new(entry)
@@ -132,13 +134,16 @@ class ListPlanner:
         )
 
     def _with_edit(self, entry: Entry) -> Entry:
-        """Move the headers and options that an edit has given the list into an entry. Later links must not get them."""
+        """Return the entry with the headers and options that an edit has set for the whole list.
+
+        They are moved into the existing entries, because links that are added later must not get them.
+        """
         spec = self.plan.spec
         options = {name: value for name, value in spec.options.items() if name not in HARMLESS_OPTIONS}
         return replace(entry, headers=spec.headers or entry.headers, options=entry.options | options)
 
     def _repeated(self, file: KnownFile, entry: Entry, requested: Entry) -> Entry:
-        """Count a link that the list has already, and return its next entry."""
+        """Count a requested link that the list has already, and return its entry for the next listing."""
         if self.plan.is_suspect and not has_same_route(_request_of(entry), _request_of(requested)):
             raise InvalidInput("group.anonymous_route", id=self.plan.id, name=self.plan.spec.out, field="options")
         self.plan.select(entry)
@@ -161,7 +166,10 @@ def _request_of(entry: Entry) -> TaskSpec:
 
 
 def _pop_link(links: _Links, entry: Entry) -> _Link | None:
-    """Take the line that asks for this entry again. The entry's name may have got a number."""
+    """Remove and return the link in `links` that asks for the existing `entry` again; None if there is none.
+
+    The entry's name may have been given a number (`name.1.ext`) that the link's name doesn't have.
+    """
     paths = [entry.path]
     if entry.is_renamed:
         paths += [entry.path[: found.start()] + entry.path[found.end() :] for found in _NUMBER.finditer(entry.path)]
@@ -169,8 +177,12 @@ def _pop_link(links: _Links, entry: Entry) -> _Link | None:
     return links.pop(key) if key else None
 
 
-def _with_free_path(link: _Link, taken: EntryTable, numbers: Counter[str]) -> Entry:
-    """Claim a path for a new link. `numbers`: the last one that each name has got."""
+def _claim_path(link: _Link, taken: EntryTable, numbers: Counter[str]) -> Entry:
+    """Return the entry for a new link with a path that is not `taken` yet, and add that path to `taken`.
+
+    If the wanted name is taken, it gets a number, as in `name.1.ext`. `numbers` has the last number used for each wanted
+    path. Raises `InvalidInput` if a file and a folder would have the same path.
+    """
     wanted = path = link.entry.path
     folder, slash, name = wanted.rpartition("/")
     while obstacle := taken.add(Entry(path=path, url="")):

@@ -1,4 +1,4 @@
-"""Merge the listings that the cluster and a node without a leader have each made of one group."""
+"""Merge two listings of one group: the cluster's, and the one that a node has made while it was cut off from the leader."""
 
 from collections.abc import Collection
 from contextlib import closing
@@ -16,9 +16,10 @@ from ariacluster_node.tasks.listings import Listings
 
 
 async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, own: GroupSpec) -> GroupSpec:
-    """Return a group with the patterns and files of `known`, the cluster's version, and of `own`. Both have begun as `base`.
+    """Return a group with the patterns and files of both `known` (the cluster's version) and `own` (this node's version).
 
-    The files keep the numbers that they have in `known`. Raises `AriaClusterError` if a page can't be read or stored.
+    `base` is the version from which both have started. The files keep the numbers that they have in `known`. Raises
+    `AriaClusterError` if a page can't be read or stored.
     """
     earlier, later = sorted((known, own), key=lambda group: group.listing.listed_at)
     patterns = path_patterns.merged(base, later, earlier)
@@ -27,7 +28,8 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
     namesakes: list[Entry] = []
 
     def merge(entry: Entry, other: Entry) -> Entry:
-        if not known.source and entry.url != other.url:  # In a list, these are two files.
+        # In a named list, two links with the same path are two different files.
+        if not known.source and entry.url != other.url:
             namesakes.append(other)
             return entry
         is_untouched = max(entry.changed_at, other.changed_at) <= base.listing.listed_at
@@ -46,7 +48,7 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
                     other = unmatched.pop(entry.path, entry)
                 chosen = merge(entry, other)
                 draft.append(chosen, is_changed=chosen != entry)
-        renamed = await _with_free_paths(listings, namesakes, known, unmatched) if namesakes else []
+        renamed = await _rename_namesakes(listings, namesakes, known, unmatched) if namesakes else []
         async for entry in in_turns([*unmatched.values(), *renamed]):
             draft.append(entry, is_changed=True)
         listing = await draft.store(listings)
@@ -65,7 +67,7 @@ async def merge_listings(listings: Listings, base: GroupSpec, known: GroupSpec, 
 
 
 def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing: StoredListing) -> Entry:
-    """Return the one of two entries for a path that the merged listing gets."""
+    """Return which of two entries for the same path goes into the merged listing: the cluster's or this node's."""
     if known.changed_at == own.changed_at:
         # The later listing has the valid link, and knows whether the file has left the group.
         return own if own_listing.listed_at > known_listing.listed_at else known
@@ -74,14 +76,17 @@ def _choose(known: Entry, known_listing: StoredListing, own: Entry, own_listing:
         return own if known.is_dropped else known  # The cluster needn't download the same file again.
 
     def rank(entry: Entry, listing: StoredListing) -> tuple[bool, int]:
-        """A file that a sync has merely added must not replace one of an update, which would mix two versions of a model."""
+        """Return a key by which an explicit update of a file beats a mere addition, and then the newer entry wins.
+
+        If an added file replaced an updated one, two versions of a model would be mixed.
+        """
         return entry.changed_at <= max(listing.replaced_at, listing.replace_asked_at), entry.changed_at
 
     return own if rank(own, own_listing) > rank(known, known_listing) else known
 
 
 async def _entries_with_other_numbers(listings: Listings, known: GroupSpec, own: GroupSpec) -> dict[str, Entry]:
-    """Return the files that `own` has added since the two have parted, by path."""
+    """Return the entries of `own` that `known` doesn't have under the same number, by path. These were added in `own`."""
     added = {}
     for index in range(len(own.listing.pages)):
         known_page = await _page(listings, known, index)
@@ -91,10 +96,13 @@ async def _entries_with_other_numbers(listings: Listings, known: GroupSpec, own:
     return added
 
 
-async def _with_free_paths(
+async def _rename_namesakes(
     listings: Listings, entries: list[Entry], known: GroupSpec, added: Collection[str]
 ) -> list[Entry]:
-    """Return the entries with numbers in their names, so that they differ from the files of `known` and the `added` paths."""
+    """Return `entries` with numbered names (`name.1.ext`) that differ from all paths in `known` and in `added`.
+
+    Unlike a request for a new link, a merge can't be refused, so this never raises an error because of a name.
+    """
     taken = set(added)
     for index in range(len(known.listing.pages)):
         taken.update(entry.path for entry in (await _page(listings, known, index)).values())

@@ -21,22 +21,24 @@ from ariacluster_node.state.file_locations import NO_ROOM
 from ariacluster_node.tasks.listings import Listings
 
 SPOOLED_BYTES = 1 << 20
-"""A smaller draft needs no file."""
+"""The changed pages of a draft listing stay in memory up to this many bytes, and go to a temporary file beyond that."""
 
 MAX_STORED_SKIPPED_BYTES = 3_000
-"""The skipped entries that are named in the task, which every node keeps in memory."""
+"""Maximum bytes of the skipped entries that a task names. Every node keeps them in memory."""
 
 
 @dataclass
 class Tally:
-    """Counts files."""
+    """Counts files and their bytes, and keeps the first few paths to show them to the user."""
 
     count: int = 0
     total_bytes: int = 0
     unsized_count: int = 0
+    """The number of files whose size is unknown, and therefore missing from `total_bytes`."""
     first_paths: list[str] = field(default_factory=list)
 
     def add(self, entry: Entry) -> None:
+        """Count the entry's file."""
         self.count += 1
         self.total_bytes += entry.size or 0
         self.unsized_count += entry.size is None
@@ -44,11 +46,12 @@ class Tally:
             self.first_paths.append(entry.path)
 
     def paths(self) -> Paths:
+        """Return the counts and the first paths in the form of the API."""
         return Paths(count=self.count, total_bytes=self.total_bytes, paths=sorted(self.first_paths))
 
 
 class SkippedTally:
-    """Counts skipped entries, and keeps the first ones."""
+    """Counts the entries of a source that can't be read or saved, and keeps the first few."""
 
     def __init__(self) -> None:
         self._count = self._blocking_count = 0
@@ -56,6 +59,7 @@ class SkippedTally:
         self._others: list[SkippedEntry] = []
 
     def add(self, entry: SkippedEntry) -> None:
+        """Count a skipped entry."""
         self._count += 1
         self._blocking_count += entry.is_blocking
         kept = self._blocking if entry.is_blocking else self._others
@@ -63,36 +67,45 @@ class SkippedTally:
             kept.append(entry)
 
     def result(self) -> Skipped:
+        """Return the counts and the first entries. Entries that keep the group from completing come first."""
         first = (*self._blocking, *self._others)[:MAX_NAMED_SKIPPED]
         return Skipped(count=self._count, blocking_count=self._blocking_count, first=first)
 
     def for_log(self) -> Skipped:
+        """Return `result`, shortened so that it can be stored in the task."""
         return self.result().within(MAX_STORED_SKIPPED_BYTES)
 
 
 class Draft:
-    """The next listing of a group. Its changed pages wait in a temporary file until the request is known to be valid."""
+    """The next listing of a group, while it is being built.
+
+    Its changed pages wait in a temporary file until the request is known to be valid.
+    """
 
     def __init__(self, old: StoredListing, now: int) -> None:
         self.old = old
         self.listed_at = max(now, old.listed_at + 1)
         self.files = Tally()
-        """The entries that are not dropped."""
+        """Counts the entries that are not dropped."""
         self.replace_asked_at = old.replace_asked_at
         self.skipped = SkippedTally()
         self._replaced_at = old.replaced_at
         self._has_secrets = False
         self._largest = (0, "")
-        """Size and path."""
+        """The size and the path of the largest file so far, which decides the group's file type."""
         self._entry_count = 0
         self._page: list[Entry] = []
         self._is_page_changed = False
         self._file = SpooledTemporaryFile(SPOOLED_BYTES)  # noqa: SIM115 (see `close`)
         self._changed_pages: dict[int, int] = {}
-        """Their bytes in the file, by index."""
+        """The length in bytes of each changed page in the temporary file, by page index."""
 
     def append(self, entry: Entry, *, is_changed: bool, is_new: bool = False) -> None:
-        """Add the entry with the next number, beginning with 1. Raises `ListingFailed`."""
+        """Add an entry, which gets the next file number, beginning with 1. Raises `ListingFailed`.
+
+        `is_changed` tells that the old listing has no identical entry at this number, so that the page must be stored again.
+        `is_new` tells that the group has never had the file.
+        """
         if self._entry_count == MAX_ENTRIES:
             raise ListingFailed("listing.too_many", most=MAX_ENTRIES)
         if len(self._page) == PAGE_ENTRIES:
@@ -108,8 +121,11 @@ class Draft:
             self._largest = max(self._largest, (entry.size or 0, entry.path))
 
     def append_new(self, entry: Entry) -> None:
-        """Add a file that the group has never had. A node without a leader may have added another version of it, and the
-        two must not look alike when the listings meet."""
+        """Add the entry of a file that the group has never had.
+
+        In an existing group, the entry gets this listing's time as its version. A node without a leader may have added
+        another version of the same file, and the two must not look alike when the listings are merged.
+        """
         self.append(
             replace(entry, changed_at=self.listed_at) if self.old.pages else entry, is_changed=True, is_new=True
         )
@@ -144,10 +160,12 @@ class Draft:
         )
 
     def close(self) -> None:
+        """Delete the temporary file."""
         self._file.close()
 
 
 def has_secrets(entry: Entry) -> bool:
+    """Return whether the entry's links, headers or options contain a password, a token or another secret."""
     if not (entry.headers or entry.options or entry.mirrors):
         return redact_url(entry.url) != entry.url
     request = TaskSpec(urls=(entry.url, *entry.mirrors), headers=entry.headers, options=entry.options)
@@ -156,41 +174,47 @@ def has_secrets(entry: Entry) -> bool:
 
 @dataclass(kw_only=True)
 class Plan:
-    """One request for a group. The tallies and counts that have no description are those of `Changes`."""
+    """The changes that one request makes to a new or existing group.
+
+    The tallies and counts without a description have the same meaning as in `Changes`.
+    """
 
     id: str
     known: Task | None
-    """None for a new group."""
+    """The existing group that the request synchronizes; None if the request adds a new group."""
     spec: TaskSpec
-    """As it will be but for its listing, with decrypted secrets."""
+    """The spec that the group will have, with decrypted secrets. Its listing is not final until `draft` is stored."""
     draft: Draft
     target: str | None = None
     """The nodes that the request wants as keepers, as in `deliver_to`."""
     twins: list[Task] = field(default_factory=list)
-    """Other groups with the same source and folder on one of the keepers, which the known group absorbs. They come from
-    trips and merged clusters."""
+    """Duplicates of the existing group, which it absorbs: groups with the same source and folder on one of its keepers.
+
+    They arise when a node adds a folder while it is away from the cluster, or when clusters merge.
+    """
     patch: TaskPatch = field(default_factory=TaskPatch)
-    """The edit that a known group gets."""
+    """The edit that the request makes to an existing group."""
     login: str = ""
-    """A new one for the link of a known group."""
+    """A new login (`user:password`) for the link of an existing group; empty to keep the old one."""
     is_suspect: bool = False
-    """The known group is anonymous and the cluster is locked, so a stranger may have chosen its proxy."""
+    """Whether a stranger may have chosen the existing group's proxy: no owner has added it, and the cluster is locked now."""
     replaces: bool = False
-    """Changed files are downloaded again."""
+    """Whether files that have changed at the source are downloaded again."""
     local_servers: tuple[str, ...] = ()
-    """See `Job`."""
+    """The servers on this machine (`host:port`) that the group may use."""
     listing: Listing | None = None
     """The files at the source; None for a list of links."""
     listing_id: str = ""
+    """The id under which `listing` is kept, so that the request after a preview can use it again."""
     repository_files: list[Entry] | None = None
-    """The entries for `GroupSpec.tree`; None if the group stays at its earlier commit."""
+    """All files of a model's repository, for `GroupSpec.tree`; None if the group stays at its earlier commit."""
     selected: Tally = field(default_factory=Tally)
     """The files that the request itself asks for."""
     tree: Tree | None = None
     """The `selected` files by folder; only a preview needs them."""
     excluded_count: int = 0
     has_gaps: bool = False
-    """A keeper lacks a file that it will only get if the group runs again."""
+    """Whether a keeper lacks a file that it will only get if the group runs again."""
     new: Tally = field(default_factory=Tally)
     renamed: Tally = field(default_factory=Tally)
     retried: Tally = field(default_factory=Tally)
@@ -201,9 +225,9 @@ class Plan:
     unverified_count: int = 0
     mixed_count: int = 0
     replaced_bytes: int = 0
-    """The space that the `changed` files take over from their old versions."""
+    """The disk space in bytes that the `changed` files take over from their old versions."""
     largest_replaced: int = 0
-    """The largest part of that. While a file is replaced, both its versions are on the disk."""
+    """The largest share of one file in `replaced_bytes`. While a file is replaced, both its versions are on the disk."""
 
     def __post_init__(self) -> None:
         if self.replaces:
@@ -213,6 +237,7 @@ class Plan:
 
     @property
     def group(self) -> GroupSpec:
+        """The part of `spec` that describes the group's source and files."""
         assert self.spec.group is not None
         return self.spec.group
 
@@ -222,7 +247,7 @@ class Plan:
 
     @property
     def downloads(self) -> list[Tally]:
-        """The files that a keeper with the whole folder has yet to get."""
+        """The tallies of the files that an up-to-date keeper must download because of this plan."""
         return [self.new, self.retried, self.changed] if self.replaces else [self.new, self.retried]
 
     @property
@@ -232,7 +257,9 @@ class Plan:
 
     @property
     def changes_files(self) -> bool:
-        if self.draft.skipped.for_log() != self.draft.old.skipped:  # They decide whether the group completes.
+        """Whether the plan adds, retries, replaces or drops any file, so that the group must run again."""
+        # Skipped entries decide whether the group completes.
+        if self.draft.skipped.for_log() != self.draft.old.skipped:
             return True
         if self.replaces and self._may_keep_older_files:
             return True
@@ -240,7 +267,7 @@ class Plan:
 
     @property
     def outdated_count(self) -> int:
-        """The number of files that keep an older version for lack of `replaces`."""
+        """The number of files that stay at an older version, because the request doesn't ask to replace them."""
         if self.replaces:
             return 0
         # The new files of a model may take the place of those that are gone, as when its weights are split differently.
@@ -249,7 +276,11 @@ class Plan:
 
     @property
     def is_worth_a_scheduled_run(self) -> bool:
-        """Like `changes_files`, but without the reasons that a run doesn't end. They would cause one at every interval."""
+        """Whether a scheduled check should run the group again.
+
+        This is stricter than `changes_files`. It ignores reasons that a run would not remove, because they would cause
+        another run at every interval.
+        """
         assert self.known is not None
         if self.new.count or self.dropped.count or (self.replaces and self.changed.count):
             return True
@@ -273,22 +304,26 @@ class Plan:
         return is_unreported or any(copy.kept for copy in self.known.copies)
 
     def select(self, entry: Entry) -> None:
+        """Count a file that the request asks for."""
         self.selected.add(entry)
         if self.tree:
             self.tree.add(entry)
 
     def count_changed(self, entry: Entry, old_size: int | None) -> None:
+        """Count a file that has changed at the source. `old_size` is the size in bytes of the version that the group has."""
         self.changed.add(entry)
         overlap = min(entry.size or 0, old_size or 0)
         self.replaced_bytes += overlap
         self.largest_replaced = max(self.largest_replaced, overlap)
 
     def count_new(self, entry: Entry) -> None:
+        """Count a file that the group gains."""
         self.new.add(entry)
         if entry.is_renamed:
             self.renamed.add(entry)
 
     def changes(self) -> Changes:
+        """Return the planned changes in the form of the API."""
         return Changes(
             new=self.new.paths(),
             retried=self.retried.paths(),

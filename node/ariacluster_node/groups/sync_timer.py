@@ -22,14 +22,17 @@ from ariacluster_node.system.concurrency import WakeEvent
 log = structlog.get_logger()
 
 TICK_S = 10.0
-"""A check may begin this much too late."""
+"""Seconds between two looks for groups that are due. A scheduled check may begin this much too late."""
 
 MAX_CHECKS = 3
-"""Checks at the same time. A listing can take ten minutes, and the other groups must not wait for it."""
+"""Maximum number of groups that are checked at once. A listing can take ten minutes, and must not hold up other groups."""
 
 
 class SyncTimer:
-    """Runs on every node. `refresh_reports` fetches the free disk space of the other nodes."""
+    """Synchronizes groups at their intervals. It runs on every node, but each group is checked by only one node.
+
+    `refresh_reports` fetches the status reports of the other nodes, which have their free disk space.
+    """
 
     def __init__(self, groups: Groups, refresh_reports: Callable[[], Awaitable[None]]) -> None:
         self._groups = groups
@@ -38,7 +41,7 @@ class SyncTimer:
         self._wake = WakeEvent()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Start the checks of due groups until cancelled."""
         running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as checks:
             while True:
@@ -58,21 +61,28 @@ class SyncTimer:
         return sorted(due, key=lambda group: group.last_sync_check.at)
 
     def _is_responsible_for(self, group: Task) -> bool:
-        """The leader checks a group, unless it is pinned: a link to `localhost` or into a VPN works only on its node."""
+        """Return whether this node is the one that checks the group: the node that the group is pinned to, or else the leader.
+
+        A link to `localhost` or into a VPN works only on the node that the group is pinned to.
+        """
         me = self._replica.state.members.get(self._replica.node_id)
         if group.spec.node and me:
             return group.spec.node in me.references
         return self._replica.leads_tasks
 
     async def check(self, group: Task) -> None:
-        """Sync the group if its source has changed, and record the result. It stays due if a user has changed it meanwhile."""
+        """Synchronize the group if its source has changed, and record the result of the check.
+
+        If a user has changed the group meanwhile, the result is refused, and the group stays due.
+        """
         try:
             outcomes = await self._replica.propose(await self._commands_for(group))
         except AriaClusterError as error:
             log.warning("check of a folder not recorded", task=group.id, reason=error.detail)
             await asyncio.sleep(MAX_PAUSE_S)
             return
-        if not any(outcomes):  # After a refusal, the same group would be listed again without a pause.
+        # The loop is not woken after a refusal, because it would list the same group again without a pause.
+        if not any(outcomes):
             self._wake()
 
     async def _commands_for(self, group: Task) -> list[Command]:
@@ -94,5 +104,5 @@ def _is_due(group: Task, now: int) -> bool:
     if group.spec.sync_schedule is None or group.state not in SYNCED_ON_SCHEDULE:
         return False
     check = group.last_sync_check
-    # The last check is far in the future if a wrong clock was corrected since.
+    # The distance counts in both directions: the last check lies in the future if a wrong clock was corrected since.
     return abs(now - check.at) >= sync_delay_ms(group.spec.sync_schedule, check)
