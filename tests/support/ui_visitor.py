@@ -28,7 +28,7 @@ from nicegui.testing.general import nicegui_reset_globals, prepare_simulation
 from starlette.routing import Mount
 
 from ariacluster_ui import app, pages
-from ariacluster_ui.security import AccessPolicy
+from ariacluster_ui.host_and_origin_check import AccessPolicy
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
 from tests.support.processes import until
@@ -169,7 +169,7 @@ def route_patterns() -> list[str]:
 @contextmanager
 def _simulation() -> Iterator[None]:
     navigate, notify, download = ui.navigate, ui.notify, ui.download
-    with nicegui_reset_globals(), patch("ariacluster_ui.push.PERIOD", 0.25):
+    with nicegui_reset_globals(), patch("ariacluster_ui.live_updates.PERIOD", 0.25):
         os.environ["NICEGUI_USER_SIMULATION"] = "true"
         try:
             yield

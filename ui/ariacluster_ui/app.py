@@ -18,17 +18,17 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.protocol.address_quotas import Quota
-from ariacluster_ui import assets, file_proxy, pages, quotas
+from ariacluster_ui import assets, file_proxy, pages, visitor_limits
 from ariacluster_ui.actions.join_dialog import open_join_dialog
 from ariacluster_ui.actions.submit_downloads import AddDialog
+from ariacluster_ui.host_and_origin_check import AccessPolicy, SecurityMiddleware
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, t, translate
 from ariacluster_ui.layout import Layout, warn_of_exposed_secret
+from ariacluster_ui.live_updates import Publisher, Tab
+from ariacluster_ui.login_check import LoginMiddleware, Logins
 from ariacluster_ui.login_forms import LoginForms
-from ariacluster_ui.logins import LoginMiddleware, Logins
 from ariacluster_ui.pages import old_addresses
 from ariacluster_ui.pages.task_list import add_preview
-from ariacluster_ui.push import Publisher, Tab
-from ariacluster_ui.security import AccessPolicy, SecurityMiddleware
 from ariacluster_ui.store import Store
 from ariacluster_ui.uploads import Uploads, too_large
 
@@ -62,7 +62,7 @@ class WebApp:
         self.store = store
         self.publisher = Publisher(store)
         self.uploads = Uploads()
-        self._upload_quota = Quota(*quotas.UPLOAD_BYTES)
+        self._upload_quota = Quota(*visitor_limits.UPLOAD_BYTES)
         self.failed = False
         self._running: asyncio.Task[None] | None = None
 
@@ -70,7 +70,7 @@ class WebApp:
         """Build the page of one tab."""
         client = ui.context.client
         try:
-            quotas.check_sessions(tab.visitor for tab in self.publisher.tabs.values())
+            visitor_limits.check_sessions(tab.visitor for tab in self.publisher.tabs.values())
         except Overloaded:
             client.delete()
             raise
@@ -152,7 +152,7 @@ class WebApp:
             is_chunked = "Transfer-Encoding" in request.headers
             size = MAX_DOCUMENT if is_chunked else min(int(request.headers.get("Content-Length", 0)), MAX_DOCUMENT)
             try:
-                with self._upload_quota.holding(quotas.visitor.get(), quotas.REFUSAL, size):
+                with self._upload_quota.holding(visitor_limits.visitor.get(), visitor_limits.REFUSAL, size):
                     token, file = await self.uploads.add(await _read_body(request))
             except ClientDisconnect:
                 return Response(status_code=400)
@@ -208,7 +208,10 @@ def _malloc_trim() -> Callable[[], object]:
 
 
 def check_nicegui() -> None:
-    """Raise `StartFailed` for another version of NiceGUI: `assets`, `pages`, `push` and `serve` use private parts of it."""
+    """Raise `StartFailed` unless the pinned version of NiceGUI is installed.
+
+    `assets`, `pages`, `live_updates` and `serve` use private parts of it.
+    """
     if __version__ != NICEGUI_VERSION:
         raise StartFailed(
             f"The web app needs NiceGUI {NICEGUI_VERSION}, but {__version__} is installed. "
@@ -270,9 +273,9 @@ def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, 
     # complete a response that we cut off.
     ours: list[object] = [LanguageMiddleware, SecurityMiddleware, LoginMiddleware]
     app.user_middleware.sort(key=lambda middleware: middleware.cls not in ours)
-    quotas.limit_websockets(server.config)
-    quotas.limit_incoming_events(core.sio)
-    quotas.limit_unsent_bytes(core.sio)
+    visitor_limits.limit_websockets(server.config)
+    visitor_limits.limit_incoming_events(core.sio)
+    visitor_limits.limit_unsent_bytes(core.sio)
     run(server, sockets=[listener])
 
 

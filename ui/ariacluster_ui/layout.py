@@ -16,7 +16,7 @@ from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import week_minute
 from ariacluster_ui.components import AppFrame, PageHeader
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.push import Tab, to_javascript
+from ariacluster_ui.live_updates import Tab, to_javascript
 from ariacluster_ui.store import Store
 
 Undo = Callable[[], Awaitable[object]]
@@ -69,7 +69,7 @@ class Layout:
         back: str | None = None,
         back_text: str = "",
     ) -> PageHeader:
-        """Show the header of a page and subscribe to its `topics` (see `push`).
+        """Show the header of a page and subscribe to its `topics` (see `live_updates.py`).
 
         A page that shows the `speed` of the cluster, or the downloads that need `attention`, turns them off in the header.
         """

@@ -22,7 +22,7 @@ from ariacluster.protocol.host_check import is_https
 from ariacluster.protocol.lock import AccessChangeResource, SessionResource
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.logins import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
+from ariacluster_ui.login_check import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
 from ariacluster_ui.plain_pages import render
 from ariacluster_ui.store import Store, credential
 

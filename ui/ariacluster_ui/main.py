@@ -80,7 +80,7 @@ def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> No
     # NiceGUI reads this when it is imported; without it, it writes to the working folder.
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
-    from ariacluster_ui.security import AccessPolicy
+    from ariacluster_ui.host_and_origin_check import AccessPolicy
     from ariacluster_ui.store import Store
 
     listener = socket.socket(socket.AF_UNIX)

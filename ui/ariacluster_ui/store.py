@@ -22,7 +22,7 @@ from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, S
 from ariacluster.protocol.lock import AccessChangeResource, AccessResource, SessionResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster.protocol.task_resources import TaskResource
-from ariacluster_ui import quotas
+from ariacluster_ui import visitor_limits
 
 log = structlog.get_logger()
 
@@ -84,8 +84,8 @@ class Store:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.url = url
-        self._request_quota = Quota(*quotas.NODE_REQUESTS)
-        self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
+        self._request_quota = Quota(*visitor_limits.NODE_REQUESTS)
+        self._batch_limit = ConcurrencyLimit(visitor_limits.MAX_CONCURRENT_BATCHES)
         self.on_exposed_secret: Callable[[], None] = lambda: None
         """Called in a visitor's event after it has stored a cookie, login or token in an open cluster."""
         self._visitor_client = NodeClient(
@@ -97,8 +97,8 @@ class Store:
         self._access_client = NodeClient(url)
         self._clients_ready = asyncio.Event()
         self._login_limit = ConcurrencyLimit(1)
-        self._visitor_check_limit = ConcurrencyLimit(quotas.ACCESS_CHECKS.per_visitor)
-        self._total_check_limit = asyncio.Semaphore(quotas.ACCESS_CHECKS.total)
+        self._visitor_check_limit = ConcurrencyLimit(visitor_limits.ACCESS_CHECKS.per_visitor)
+        self._total_check_limit = asyncio.Semaphore(visitor_limits.ACCESS_CHECKS.total)
         self._access_checked_at = 0.0
         self.on_access_change: Callable[[], Awaitable[None]] | None = None
         """Awaited when a login may have ended, before the store takes in anything newer."""
@@ -174,7 +174,7 @@ class Store:
         try:
             async with (
                 asyncio.timeout(ACCESS_TIMEOUT_S),
-                self._visitor_check_limit.slot_for(quotas.visitor.get()),
+                self._visitor_check_limit.slot_for(visitor_limits.visitor.get()),
                 self._total_check_limit,
             ):
                 await self._clients_ready.wait()
@@ -186,18 +186,18 @@ class Store:
 
     async def login(self, password: str) -> SessionResource:
         """Return a new session. A wrong password counts against the visitor. Raises like `NodeClient.login`."""
-        visitor = quotas.visitor.get()
+        visitor = visitor_limits.visitor.get()
         async with self._login_limit.slot_for(visitor):
             return await self._own_client.login(password, visitor=visitor)
 
     async def login_with_link(self, code: str) -> SessionResource:
         """Use up a link of `ariacluster ui`. Raises `Unauthorized`."""
-        async with self._login_limit.slot_for(quotas.visitor.get()):
+        async with self._login_limit.slot_for(visitor_limits.visitor.get()):
             return await self._visitor_client.login_with_link(code)
 
     async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
         """Set the password. A wrong `old_password` counts against the visitor. Raises like `login`."""
-        visitor = quotas.visitor.get()
+        visitor = visitor_limits.visitor.get()
         async with self._login_limit.slot_for(visitor):
             # Only the owner may name a visitor, who gains nothing by that, because the old password is enough to log in.
             return await self._own_client.change_password(password, old_password=old_password, visitor=visitor)
@@ -252,9 +252,9 @@ class Store:
 
     @asynccontextmanager
     async def _count_request(self, path: str) -> AsyncIterator[None]:
-        visitor = quotas.visitor.get()
+        visitor = visitor_limits.visitor.get()
         is_batch = path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT)
-        with self._request_quota.holding(visitor, quotas.REFUSAL):
+        with self._request_quota.holding(visitor, visitor_limits.REFUSAL):
             async with self._batch_limit.slot_for(visitor) if is_batch else nullcontext():
                 yield
 

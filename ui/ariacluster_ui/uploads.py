@@ -12,7 +12,7 @@ from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task_spec import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol.address_quotas import ConcurrencyLimit, oldest_of_greediest
-from ariacluster_ui import quotas
+from ariacluster_ui import visitor_limits
 from ariacluster_ui.i18n import t
 
 MAX_AGE_S = 1800.0
@@ -51,10 +51,10 @@ class Uploads:
         """Return the token and what the file contains. Raises `PayloadTooLarge` or `InvalidInput`."""
         if len(data) > MAX_DOCUMENT:
             raise too_large()
-        async with self._parser_limit.slot_for(quotas.visitor.get()):
+        async with self._parser_limit.slot_for(visitor_limits.visitor.get()):
             upload = await asyncio.to_thread(_parse, data)
         token = secrets.token_hex(16)
-        upload = self._uploads[token] = upload._replace(visitor=quotas.visitor.get())
+        upload = self._uploads[token] = upload._replace(visitor=visitor_limits.visitor.get())
         self._drop_old()
         return token, upload
 

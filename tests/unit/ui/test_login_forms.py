@@ -6,10 +6,10 @@ from starlette.requests import Request
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.lock import LockPlanResource, LockSetting
 from ariacluster_node.lock import lock_and_login
+from ariacluster_ui.live_updates import Publisher
+from ariacluster_ui.login_check import Logins
 from ariacluster_ui.login_forms import LoginForms
-from ariacluster_ui.logins import Logins
 from ariacluster_ui.plain_pages import render
-from ariacluster_ui.push import Publisher
 from ariacluster_ui.store import Store, credential
 from tests.support.fakes.served_site import served_site
 from tests.support.locked import PASSWORD, proof_of_ownership

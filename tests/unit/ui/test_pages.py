@@ -24,7 +24,7 @@ from ariacluster_ui.components import (
     PageHeader,
     SettingsForm,
 )
-from ariacluster_ui.dialog import MAX_OPEN, Dialog
+from ariacluster_ui.form_dialog import MAX_OPEN, Dialog
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit

@@ -15,7 +15,7 @@ from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api.server.client_limits import MAX_CONCURRENT_BATCHES
-from ariacluster_ui import quotas
+from ariacluster_ui import visitor_limits
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, LatestTasks, Store
 from tests.support.fakes.site import FakeSite
 from tests.support.processes import until
@@ -222,7 +222,7 @@ async def test_batches_of_one_visitor_leave_a_slot_for_others(first: str, second
         client = Store(f"http://127.0.0.1:{runner.addresses[0][1]}").client
 
         async def submit(visitor: str) -> None:
-            quotas.visitor.set(visitor)
+            visitor_limits.visitor.set(visitor)
             await client.submit_list(visitor, TaskCreate())
 
         requests = asyncio.gather(*map(submit, [first] * 20 + [second]))

@@ -14,7 +14,7 @@ from ariacluster_node.state.commands import Cancel, Drain, WantCopy
 from ariacluster_ui import app
 from ariacluster_ui.actions import confirm_and_undo, pending_removals
 from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
-from ariacluster_ui.dialog import Dialog
+from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, allowed_actions, matching_filter

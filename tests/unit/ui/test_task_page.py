@@ -12,7 +12,7 @@ from ariacluster.protocol.task_resources import BatchItem, LiveFile, LiveResourc
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
-from ariacluster_ui.dialog import Dialog
+from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.presenters.link_check import check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.tasks import MAX_CELLS, MAX_FILES, detail_row, kind_of, live_row, piece_cells
 from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from ariacluster_ui import quotas, uploads
+from ariacluster_ui import uploads, visitor_limits
 
 
 async def test_many_uploads_do_not_hold_up_another_visitor(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,7 +17,7 @@ async def test_many_uploads_do_not_hold_up_another_visitor(monkeypatch: pytest.M
         return uploads.Upload("torrent", "name", 1, data, float("inf"))
 
     async def add(visitor: str, data: bytes) -> None:
-        quotas.visitor.set(visitor)
+        visitor_limits.visitor.set(visitor)
         await store.add(data)
 
     monkeypatch.setattr(uploads, "_parse", parse)

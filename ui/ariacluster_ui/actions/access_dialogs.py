@@ -7,7 +7,7 @@ from nicegui import ui
 
 from ariacluster.protocol.lock import Scope
 from ariacluster_ui.components import AccessSettings
-from ariacluster_ui.dialog import copy_field, open_dialog, radio_field, text_field
+from ariacluster_ui.form_dialog import copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 

@@ -9,7 +9,7 @@ from ariacluster.domain.task import ATTENTION
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import BulkResult, TaskResource
 from ariacluster.units import format_size
-from ariacluster_ui.dialog import checkbox_field, open_dialog
+from ariacluster_ui.form_dialog import checkbox_field, open_dialog
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout, Undo
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, refusals

@@ -7,7 +7,7 @@ import msgspec
 from ariacluster.protocol.requests import SeedingRequest
 from ariacluster_ui.actions.access_dialogs import open_token_dialog
 from ariacluster_ui.components import ConnectProgram
-from ariacluster_ui.dialog import open_dialog, text_field
+from ariacluster_ui.form_dialog import open_dialog, text_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.nodes import always_on_setup

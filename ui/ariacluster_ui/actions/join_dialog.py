@@ -5,7 +5,7 @@ from typing import Any
 from ariacluster.messages import message_or_text
 from ariacluster.protocol.joining import JoinResource
 from ariacluster_ui.actions.access_dialogs import require_owner
-from ariacluster_ui.dialog import copy_field, open_dialog, text_field
+from ariacluster_ui.form_dialog import copy_field, open_dialog, text_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 

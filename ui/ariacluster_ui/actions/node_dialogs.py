@@ -12,7 +12,7 @@ from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.removal import RemovalResource
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_ui.actions.access_dialogs import require_owner
-from ariacluster_ui.dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
+from ariacluster_ui.form_dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 

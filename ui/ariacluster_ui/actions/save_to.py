@@ -12,7 +12,7 @@ from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, Result, Target
-from ariacluster_ui.dialog import Field, open_dialog, radio_field, save_to_field, select_field
+from ariacluster_ui.form_dialog import Field, open_dialog, radio_field, save_to_field, select_field
 from ariacluster_ui.i18n import t
 from ariacluster_ui.store import Store
 

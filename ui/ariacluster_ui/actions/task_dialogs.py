@@ -20,7 +20,7 @@ from ariacluster.protocol.task_resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.actions.save_to import ask_for_one, keep_here
-from ariacluster_ui.dialog import (
+from ariacluster_ui.form_dialog import (
     Field,
     button_field,
     checkbox_field,

@@ -6,8 +6,8 @@ from typing import Any
 from ariacluster_ui.components import Activity
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.live_updates import HISTORY
 from ariacluster_ui.presenters.activity import EVENT_FILTERS, OUTCOMES, event_row
-from ariacluster_ui.push import HISTORY
 
 PAGE_SIZE = 100
 """Older entries per request."""

@@ -21,7 +21,7 @@ from ariacluster_ui.components import (
 )
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.push import FASTEST, HISTORY, NODE_STATS
+from ariacluster_ui.live_updates import FASTEST, HISTORY, NODE_STATS
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:

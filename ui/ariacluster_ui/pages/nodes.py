@@ -10,8 +10,8 @@ from ariacluster_ui.actions.node_dialogs import NodeActions
 from ariacluster_ui.components import LatestEvents, NodeCards, NodeHeader, NodeTasks, SpeedChart
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.live_updates import HISTORY, NODE_STATS
 from ariacluster_ui.presenters.nodes import node_task_rows
-from ariacluster_ui.push import HISTORY, NODE_STATS
 
 MAX_TASKS = 10
 """Running downloads that are listed; a link leads to the others."""

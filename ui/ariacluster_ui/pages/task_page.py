@@ -12,7 +12,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.task_resources import LiveResource, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
-from ariacluster_ui.dialog import files_field
+from ariacluster_ui.form_dialog import files_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.pages.group_files import GroupFiles

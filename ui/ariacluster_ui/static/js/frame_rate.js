@@ -3,7 +3,7 @@
 import * as updates from "ariacluster/state.js";
 
 const PROGRESS_INTERVAL = 2; // pushes
-const CHART_INTERVAL = 4; // pushes, as in push.py; drawing the charts costs more than everything else together
+const CHART_INTERVAL = 4; // pushes, as in live_updates.py; drawing the charts costs more than everything else together
 const IDLE_AFTER_MS = 10000;
 
 let lastInput = performance.now();

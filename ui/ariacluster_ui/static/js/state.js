@@ -1,4 +1,4 @@
-// The state of the cluster, shared by all components, and the messages that change it (ariacluster_ui/push.py).
+// The state of the cluster, shared by all components, and the messages that change it (ariacluster_ui/live_updates.py).
 import { markRaw, reactive, toRaw } from "vue";
 import { url } from "ariacluster/browser/url.js";
 import { t } from "ariacluster/i18n.js";

@@ -19,7 +19,7 @@ export async function setNotifies(on) {
   notifies.value = on && (await Notification.requestPermission()) === "granted";
 }
 
-// The only message that tabs in the background get (ariacluster_ui/push.py).
+// The only message that tabs in the background get (ariacluster_ui/live_updates.py).
 onMessage("background", ({ down, completed, name }) => {
   state.backgroundSpeed = down;
   if (!completed || !document.hidden) return;

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster_ui.security import AccessPolicy, SecurityMiddleware
+from ariacluster_ui.host_and_origin_check import AccessPolicy, SecurityMiddleware
 
 POLICY = AccessPolicy(["nas", "downloads.example.org"])
 

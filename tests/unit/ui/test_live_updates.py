@@ -8,7 +8,7 @@ import pytest
 from ariacluster.protocol import events
 from ariacluster.protocol.cluster_resources import HistoryEntry, SpeedHistoryResource
 from ariacluster.time_zones import to_datetime
-from ariacluster_ui.push import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
+from ariacluster_ui.live_updates import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store
 from tests.support.fakes.site import FakeSite
 from tests.support.resources import node, running, task

@@ -8,19 +8,16 @@ from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qs
 
 from nicegui import core
-from starlette.datastructures import Headers, MutableHeaders
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from starlette.datastructures import Headers
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
-from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_ui import quotas
+from ariacluster_ui import visitor_limits
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.plain_pages import refuse
-
-PAGE_POLICY = "frame-ancestors 'none'; object-src 'none'; base-uri 'none'"
-"""A stricter policy breaks NiceGUI, which evaluates code from the server."""
+from ariacluster_ui.security_headers import with_security_headers
 
 SOCKET_PATH = "/_nicegui_ws/socket.io/"
 
@@ -71,8 +68,8 @@ class SecurityMiddleware:
         if max(names.count(b"host"), names.count(b"origin")) > 1:
             rejection = t("security.duplicate_header")
         if client := scope.get("client"):
-            quotas.visitor.set(client[0])
-        send = _adding_headers(send)
+            visitor_limits.visitor.set(client[0])
+        send = with_security_headers(send)
         if rejection is not None:
             await refuse(rejection, 403)(scope, receive, send)
         elif not _nicegui_can_handle(scope):
@@ -80,7 +77,7 @@ class SecurityMiddleware:
         else:
             try:
                 if scope["path"].startswith(SOCKET_PATH.rstrip("/")) and not _has_session(scope):
-                    quotas.check_sessions(map(quotas.address_of, core.sio.environ.values()))
+                    visitor_limits.check_sessions(map(visitor_limits.address_of, core.sio.environ.values()))
                 await self._app(scope, receive, send)
             except Overloaded as error:
                 await refuse(translate(error.message), error.status)(scope, receive, send)
@@ -100,17 +97,3 @@ def _nicegui_can_handle(scope: Scope) -> bool:
         return False
     path = scope["path"].encode(errors="replace")
     return b"\0" not in path and len(path) <= MAX_PATH_BYTES and max(map(len, path.split(b"/"))) <= MAX_NAME_BYTES
-
-
-def _adding_headers(send: Send) -> Send:
-    async def send_with_headers(message: Message) -> None:
-        if message["type"] == "http.response.start":
-            headers = MutableHeaders(raw=list(message.get("headers", [])))
-            if headers.get("Content-Type", "").startswith("text/html"):  # a download never has this type
-                headers.setdefault("Content-Security-Policy", PAGE_POLICY)
-            for name, value in SECURITY_HEADERS.items():
-                headers.setdefault(name, value)
-            message["headers"] = headers.raw
-        await send(message)
-
-    return send_with_headers

@@ -9,7 +9,7 @@ from nicegui import Client
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.events import PERIOD
-from ariacluster_ui import quotas
+from ariacluster_ui import visitor_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, tasks
 from ariacluster_ui.store import Store, credential
 
@@ -37,7 +37,7 @@ class Tab:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self.visitor = quotas.visitor.get()
+        self.visitor = visitor_limits.visitor.get()
         self.credential = credential.get()
         self.visible = True
         self.topics: frozenset[str] = frozenset()

@@ -20,8 +20,8 @@ from ariacluster.protocol.lock import AccessResource
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui import assets
 from ariacluster_ui.i18n import translate
+from ariacluster_ui.live_updates import Publisher
 from ariacluster_ui.plain_pages import prefix_of, refuse, render
-from ariacluster_ui.push import Publisher
 from ariacluster_ui.store import Store, credential
 
 LOGIN, LOGOUT, PASSWORD, LOCK = "/login", "/logout", "/password", "/lock"
