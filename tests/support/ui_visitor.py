@@ -29,6 +29,7 @@ from starlette.routing import Mount
 
 from ariacluster_ui import app, pages
 from ariacluster_ui.host_and_origin_check import AccessPolicy
+from ariacluster_ui.layout import warn_of_exposed_secret
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
 from tests.support.processes import until
@@ -146,7 +147,8 @@ class Visitor:
 async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
     """Run the web app for `cluster` in this process."""
     with _simulation():
-        store = Store(cluster.url, token=cluster.api.node.services.owner_token)
+        token = cluster.api.node.services.owner_token
+        store = Store(cluster.url, token=token, on_exposed_secret=warn_of_exposed_secret)
         build_page = app.create_app(store, AccessPolicy(["test"])).build_page
         prepare_simulation()
         ui.run(build_page)

@@ -23,7 +23,7 @@ from ariacluster_ui.actions.join_dialog import open_join_dialog
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.host_and_origin_check import AccessPolicy, SecurityMiddleware
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, t, translate
-from ariacluster_ui.layout import Layout, warn_of_exposed_secret
+from ariacluster_ui.layout import Layout
 from ariacluster_ui.live_updates import Publisher, Tab
 from ariacluster_ui.login_check import LoginMiddleware, Logins
 from ariacluster_ui.login_forms import LoginForms
@@ -83,11 +83,10 @@ class WebApp:
         ui.add_head_html(assets.head_html(prefix))
         ui.add_body_html(assets.body_html())
         ui.add_body_html(f'<p class="ac-loading">{t("header.loading")}</p>')  # until the scripts have drawn the frame
-        layout = Layout(self.store, tab)
+        layout = Layout(self.store, tab, open_join_dialog)
         await add_preview(layout, prefix)
         layout.build()
         AddDialog(layout, self.uploads)
-        layout.on_join = functools.partial(open_join_dialog, layout)
         with ui.element("div").classes("ac-page").props("id=ac-content"):
             pages.Pages(layout)
 
@@ -226,7 +225,6 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     assets.register()
     file_proxy.add_routes(store)
     old_addresses.add_routes()
-    store.on_exposed_secret = warn_of_exposed_secret
     logins = Logins(store, webapp.publisher)
     LoginForms(store, logins).add_routes()
     app.add_middleware(LoginMiddleware, logins=logins)

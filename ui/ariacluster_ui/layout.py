@@ -40,21 +40,18 @@ def warn_of_exposed_secret() -> None:
 class Layout:
     """The frame of one tab. Its pages share it."""
 
-    def __init__(self, store: Store, tab: Tab) -> None:
+    def __init__(self, store: Store, tab: Tab, open_join_dialog: Callable[["Layout"], None]) -> None:
         self.store = store
         self.tab = tab
         self.client = tab.client
         self._undo_actions: dict[str, Undo] = {}
         self._undo_ids = itertools.count(1)
         self._watching = False
-        self.on_add: Callable[[], Any] = lambda: None
-        """Called when the user wants to add downloads."""
-        self.on_join: Callable[[], Any] = lambda: None
-        """Called when the user wants to join another cluster."""
+        self._open_join_dialog = open_join_dialog
 
     def build(self) -> None:
         frame = AppFrame()
-        frame.on("add", lambda _: self.on_add())
+        frame.on("add", lambda _: self.open_add_dialog())
         frame.on("visible", self._set_visible)
         frame.on("undo", self._run_undo)
         frame.on("slow", self._toggle_slow_mode)
@@ -80,10 +77,18 @@ class Layout:
         header = PageHeader(
             title=title, topics=sorted(topics), showSpeed=speed, showAttention=attention, back=back, backText=back_text
         )
-        header.on("add", lambda _: self.on_add())
-        header.on("join", lambda _: self.on_join())
+        header.on("add", lambda _: self.open_add_dialog())
+        header.on("join", lambda _: self.open_join_dialog())
         header.on("home", self._make_network_home)
         return header
+
+    def open_add_dialog(self) -> None:
+        """Open the dialog for new downloads."""
+        self.send({"type": "open_add_dialog"})
+
+    def open_join_dialog(self) -> None:
+        """Open the dialog that joins another cluster."""
+        self._open_join_dialog(self)
 
     def send(self, message: dict[str, Any]) -> None:
         """Send a message to this tab only, at once. `onMessage` receives it in the browser, by its `type`."""

@@ -42,9 +42,15 @@ class Tab:
         self.visible = True
         self.topics: frozenset[str] = frozenset()
         self.page_message: Callable[[], str | None] | None = None
-        """Called once per second on a page that has its own rows: returns a message as JSON, or None."""
+        """Returns the changes to the current page's own rows as a JSON message, or None. It is called once per second.
+
+        Each page sets it when it opens, because a tab outlasts its pages.
+        """
         self.on_close: Callable[[], Awaitable[None]] = _do_nothing
-        """Awaited when the program ends, for work that was postponed."""
+        """Sends the tab's pending removals to the node. It is awaited when the web app stops.
+
+        `PendingRemovals` sets it after construction, because the removals need the tab to show their toasts.
+        """
 
     def delete(self) -> None:
         """Stop all messages from and to the page. It reloads when it connects again."""

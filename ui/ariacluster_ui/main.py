@@ -81,13 +81,15 @@ def run(options: Options, on_ready: Callable[[], None] = _tell_node_ready) -> No
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
     from ariacluster_ui.host_and_origin_check import AccessPolicy
+    from ariacluster_ui.layout import warn_of_exposed_secret
     from ariacluster_ui.store import Store
 
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(options.socket_path))
     listener.listen(BACKLOG)
     policy = AccessPolicy(options.allowed_hosts, loopback=options.loopback)
-    serve(Store(options.url, token=options.token), policy, listener, on_ready)
+    store = Store(options.url, token=options.token, on_exposed_secret=warn_of_exposed_secret)
+    serve(store, policy, listener, on_ready)
 
 
 def _end_with_parent(socket_path: Path) -> None:

@@ -66,13 +66,14 @@ StreamFactory = Callable[[list[str]], AbstractAsyncContextManager[Stream]]
 
 
 class Store:
-    """Follow a node's events and keep the latest state.
+    """The latest state of the cluster, kept up to date from the events of one node.
 
-    `url` is that of the node. While there is no connection to it, `connected` is false and `error` says why; `last_event` is
-    when the node last sent something, in seconds since the epoch.
-
-    `token` is the node's owner token. It serves only to read the shared state, and to tell the node which visitor tries a
-    password. No visitor's action is ever sent with it.
+    Args:
+        url: The address of the node's API.
+        token: The node's owner token. The store uses it only to read the state that all tabs share, and to tell the node
+            which visitor tries a password. No visitor's action is ever sent with it.
+        on_exposed_secret: Called while a visitor's event is handled, after the visitor has stored a cookie, login or token
+            in a cluster that has no password.
     """
 
     def __init__(
@@ -80,16 +81,15 @@ class Store:
         url: str,
         *,
         token: str = "",
+        on_exposed_secret: Callable[[], None] | None = None,
         open_stream: StreamFactory | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.url = url
         self._request_quota = Quota(*visitor_limits.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(visitor_limits.MAX_CONCURRENT_BATCHES)
-        self.on_exposed_secret: Callable[[], None] = lambda: None
-        """Called in a visitor's event after it has stored a cookie, login or token in an open cluster."""
         self._visitor_client = NodeClient(
-            url, client="web", quota=self._count_request, on_exposed_secret=lambda: self.on_exposed_secret()
+            url, client="web", quota=self._count_request, on_exposed_secret=on_exposed_secret
         )
         # A client retries for longer once it has reached its node, so each visitor keeps theirs.
         self._with_token: Callable[[str], NodeClient] = lru_cache(self._visitor_client.with_token)
@@ -101,7 +101,10 @@ class Store:
         self._total_check_limit = asyncio.Semaphore(visitor_limits.ACCESS_CHECKS.total)
         self._access_checked_at = 0.0
         self.on_access_change: Callable[[], Awaitable[None]] | None = None
-        """Awaited when a login may have ended, before the store takes in anything newer."""
+        """Checks all logins again. It is awaited when a login may have ended, before the store takes in any newer event.
+
+        `Logins` sets it after construction, because `Logins` itself needs the store to ask the node.
+        """
         self.node_name = ""
         """Known after the first call of `access`, also if the node has no cluster and therefore no `status`."""
         self.connected = False

@@ -160,12 +160,17 @@ class ManyTasks(NamedTuple):
         )
 
 
-class TaskActions:
-    """The actions of one tab. `on_change` is awaited when tasks may have changed."""
+async def _do_nothing() -> None:
+    return None
 
-    def __init__(self, layout: Layout) -> None:
+
+class TaskActions:
+    """Runs actions on downloads for one tab: asks first if necessary, shows the result as a toast, and offers Undo."""
+
+    def __init__(self, layout: Layout, on_change: Callable[[], Awaitable[None]] = _do_nothing) -> None:
         self._layout = layout
-        self.on_change: Callable[[], Awaitable[None]] = _do_nothing
+        self.on_change = on_change
+        """Awaited after an action that may have changed tasks, so that the page can show the result at once."""
 
     async def run(self, action: str, target: Target) -> None:
         """Run the action, after a question if it is final."""
@@ -223,7 +228,3 @@ class TaskActions:
             await self.on_change()
 
         return undo
-
-
-async def _do_nothing() -> None:
-    return None

@@ -1,5 +1,6 @@
 """Actions from the list of downloads: on one row, on the selected rows, or on everything that matches the filter."""
 
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ariacluster.domain.task import TRANSITIONS
@@ -18,7 +19,12 @@ class ListActions(TaskActions):
     """The list actions of one tab. They outlive the page, because removals are still pending when the user leaves it."""
 
     def __init__(self, layout: Layout) -> None:
-        super().__init__(layout)
+        super().__init__(layout, on_change=self._refresh_latest_list)
+        self.refresh_list: Callable[[], Awaitable[None]] | None = None
+        """Loads the rows of the list again.
+
+        Each `TasksPage` sets it when it opens, because these actions exist before the page and outlast it.
+        """
         self._removals = PendingRemovals(layout, self)
 
     @property
@@ -47,11 +53,14 @@ class ListActions(TaskActions):
         else:
             await self.run(name, ManyTasks.with_ids(ids))
 
+    async def _refresh_latest_list(self) -> None:
+        if self.refresh_list is not None:
+            await self.refresh_list()
+
     async def _open_dialog(self, action: str, task_id: str) -> None:
         with self._layout.showing_errors():
             task: TaskResource = await self._layout.store.client.task(task_id)
-            dialogs = TaskDialogs(self._layout, lambda: task)
-            dialogs.on_change = lambda: self.on_change()
+            dialogs = TaskDialogs(self._layout, lambda: task, self.on_change)
             with self._layout.client.content:
                 await dialogs.handle(action)
 

@@ -57,7 +57,6 @@ class AddDialog:
         dialog.on("check", self._check)
         dialog.on("preview", self._preview)
         dialog.on("submit", self._submit)
-        layout.on_add = lambda: layout.send({"type": "open_add_dialog"})
 
     async def _check(self, event: Any) -> None:
         text = str(event.args.get("text", ""))[:MAX_TEXT]

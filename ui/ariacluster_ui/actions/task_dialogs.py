@@ -47,8 +47,10 @@ DEFAULT_LINK_LIFETIME = next(key for key, seconds in LINK_LIFETIMES.items() if s
 class TaskDialogs(TaskActions):
     """All actions on the task that `current_task` returns."""
 
-    def __init__(self, layout: Layout, current_task: Callable[[], TaskResource | None]) -> None:
-        super().__init__(layout)
+    def __init__(
+        self, layout: Layout, current_task: Callable[[], TaskResource | None], on_change: Callable[[], Awaitable[None]]
+    ) -> None:
+        super().__init__(layout, on_change)
         self._current_task = current_task
 
     async def handle(self, action: str, *, file: int = 0) -> None:

@@ -31,7 +31,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 def build(layout: Layout) -> None:
     layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False, attention=False)
     steps = FirstSteps(destination=None)
-    steps.on("add", lambda: layout.on_add())
+    steps.on("add", lambda: layout.open_add_dialog())
     steps.on("invite", NodeActions(layout).invite)
     NeedsAttention().on("retry", lambda: _retry_all(layout))
     with ui.element("div").classes("ac-columns").classes("ac-now"):

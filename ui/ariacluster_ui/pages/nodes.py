@@ -35,7 +35,10 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 def build_all(layout: Layout) -> None:
     layout.start_page(t("nav.nodes"), NODE_STATS, speed=False)
     actions = NodeActions(layout)
-    NodeCards().on("action", actions.handle).on("invite", actions.invite).on("join", lambda _: layout.on_join())
+    cards = NodeCards()
+    cards.on("action", actions.handle)
+    cards.on("invite", actions.invite)
+    cards.on("join", lambda _: layout.open_join_dialog())
 
 
 def build_one(layout: Layout, ref: str) -> None:

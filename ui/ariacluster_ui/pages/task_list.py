@@ -93,7 +93,7 @@ class TasksPage:
         self._sent_view = 0
         self._sent_page: dict[str, Any] = {}
         self._revision: tuple[int, int] | None = None
-        actions.on_change = self._refresh
+        actions.refresh_list = self._refresh
         layout.start_page(t("nav.tasks"))
         layout.tab.page_message = self._changes
         self._list = TaskList(

@@ -53,8 +53,7 @@ class TaskPage:
             self._tasks.replace([known])
         title = known.name if known else t("task.title")
         self._header = layout.start_page(title, back="/downloads", back_text=t("nav.tasks"))
-        self._dialogs = TaskDialogs(layout, lambda: self._task)
-        self._dialogs.on_change = self._show_change
+        self._dialogs = TaskDialogs(layout, lambda: self._task, on_change=self._show_change)
         self._group_files = GroupFiles(layout)
         self._detail = TaskDetail(icons={name: action.icon for name, action in ACTIONS.items()})
         self._detail.on("ready", self._send_all)
