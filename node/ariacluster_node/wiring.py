@@ -105,7 +105,8 @@ from ariacluster_node.tasks.file_pages import FilePages
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
-from ariacluster_node.tasks.query import TaskIndex, TaskQuery
+from ariacluster_node.tasks.query import TaskQuery
+from ariacluster_node.tasks.sort_and_search_index import TaskIndex
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe

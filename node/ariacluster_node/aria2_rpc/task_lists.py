@@ -9,7 +9,7 @@ from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.tasks.query import SortIndex
+from ariacluster_node.tasks.sort_and_search_index import SortIndex
 
 MAX_STOPPED = 1_000
 """Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""

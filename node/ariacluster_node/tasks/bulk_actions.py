@@ -23,7 +23,8 @@ from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.query import TaskQuery, TaskSelector
+from ariacluster_node.tasks.filters import TaskSelector
+from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
 COMMANDS: dict[str, Callable[[str], Command]] = {

@@ -18,7 +18,8 @@ from ariacluster.timing import loop_time
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.system.concurrency import finish_in_thread, holding_thread_slot
-from ariacluster_node.tasks.document_replication import Documents, numbered_files
+from ariacluster_node.tasks.document_parsing import numbered_files
+from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.listings import Listings
 
 FETCH_TIMEOUT_S = 2.0

@@ -5,29 +5,25 @@ state refers to, so that any node can run the task, and deletes those that have 
 """
 
 import asyncio
-import base64
-import binascii
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.credential_detection import redact_tracker, redact_url
 from ariacluster.domain import file_selection
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable
 from ariacluster.domain.member import Member
-from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.task import Task
-from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, TaskSpec, digest_of
-from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.task_spec import MAX_DOCUMENT, Document, TaskSpec, digest_of
 from ariacluster.messages import message
-from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
+from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, holding_thread_slot
+from ariacluster_node.tasks.document_parsing import decode_upload, describe_document, metalink_parts
 
 log = structlog.get_logger()
 
@@ -45,9 +41,6 @@ KEEP_UNUSED_S = 3_600.0
 
 MAX_PARTS = 1_000
 """A Metalink with more downloads stays one task, because each task reads the whole document."""
-
-MAX_MIRRORS, MAX_MIRROR_BYTES = 3, 300
-"""Limits of the links that each of these tasks shows, because every node keeps them in memory."""
 
 CHUNK_SIZE = 5_000
 """Tasks checked before the event loop continues with other work: about 1 ms."""
@@ -72,15 +65,15 @@ class Documents:
         """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
         name of the field or option, `NoQuorum` if no majority stores it. `is_strict`: see `selected_size`."""
         async with holding_thread_slot():  # once, or each waiting request would keep its decompressed document
-            data = await finish_in_thread(_decode, kind, text)
-            document = await finish_in_thread(_read, kind, data, options, is_strict)
+            data = await finish_in_thread(decode_upload, kind, text)
+            document = await finish_in_thread(describe_document, kind, data, options, is_strict)
             await self._store_local(document.digest, data)
         await self._replicate(document.digest, data)
         return document
 
     async def keep(self, file: DocumentFile) -> Document:
         """Store the document that a link has led to. The other nodes fetch it once a task refers to it."""
-        document = await asyncio.to_thread(_read, file.kind, file.data, {})
+        document = await asyncio.to_thread(describe_document, file.kind, file.data, {})
         await self._store_local(document.digest, file.data)
         return document
 
@@ -104,7 +97,7 @@ class Documents:
         option, `Unavailable` if the document can't be fetched now."""
         async with holding_thread_slot():  # first, or each waiting request would have the document in memory
             data = await self.data_of(document.digest)
-            return (await finish_in_thread(_read, document.kind, data, options, is_strict)).size
+            return (await finish_in_thread(describe_document, document.kind, data, options, is_strict)).size
 
     async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
         """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
@@ -118,7 +111,9 @@ class Documents:
         """Return a task for each download that aria2 makes of an uploaded Metalink. `options`: those of `spec`, decrypted."""
         assert spec.document is not None
         async with holding_thread_slot():
-            parts = await finish_in_thread(_split, spec.document, await self.data_of(spec.document.digest), options)
+            parts = await finish_in_thread(
+                metalink_parts, spec.document, await self.data_of(spec.document.digest), options
+            )
         if len(parts) > MAX_PARTS:
             return [spec]
         return [
@@ -265,67 +260,3 @@ def _digests_of(task: Task | None) -> tuple[str, ...]:
     if group := task.spec.group:
         return (*group.listing.pages, group.tree) if group.tree else group.listing.pages
     return (task.document.digest,) if task.document else ()
-
-
-def _decode(kind: str, text: str) -> bytes:
-    if len(text) > MAX_TEXT:
-        raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT, field=kind)
-    try:
-        data = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
-        raise InvalidInput("document.base64", field=kind) from None
-    return decompress(kind, data)
-
-
-def _read(kind: str, data: bytes, options: Mapping[str, str], is_strict: bool = True) -> Document:
-    if kind == "torrent":
-        torrent = read_torrent(data)
-        name, info_hash = torrent.name, torrent.info_hash
-        lengths = [0 if file.padding else file.length for file in torrent.files]
-        links = [*torrent.web_seeds]
-        has_passkey = any(redact_tracker(url) != url for tier in torrent.trackers for url in tier)
-    else:
-        files = read_metalink(with_base_uri(data, options)).files
-        name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
-        links, has_passkey = [url for file in files for url in file.urls], False
-    size = file_selection.selected_size(lengths, options, is_strict=is_strict)
-    return Document(
-        kind=kind,
-        digest=digest_of(data),
-        name=name[:MAX_NAME_CHARS],
-        size=min(size, 2**62),
-        info_hash=info_hash,
-        has_secrets=has_passkey or any(redact_url(url) != url for url in links),
-    )
-
-
-def numbered_files(data: bytes, options: Mapping[str, str]) -> list[MetalinkFile]:
-    """Return the files of a Metalink that `select-file` counts."""
-    filters = {(name, options[name]) for name in file_selection.METALINK_FILTERS if options.get(name)}
-    return [file for file in read_metalink(with_base_uri(data, options)).files if filters <= file.filters]
-
-
-def _split(document: Document, data: bytes, options: Mapping[str, str]) -> dict[str, Document]:
-    """Return the selected downloads of a Metalink by their `select-file`. Files of the same torrent are one download."""
-    files = numbered_files(data, options)
-    groups: dict[str | int, list[int]] = {}
-    for number in sorted(file_selection.selected_numbers(options, len(files))):
-        groups.setdefault(next(iter(files[number - 1].documents), number), []).append(number)
-    return {
-        file_selection.format_ranges(numbers, range(numbers[0], numbers[-1] + 1)): replace(
-            document,
-            name=_display_name(files[number - 1].name for number in numbers)[:MAX_NAME_CHARS],
-            size=min(sum(files[number - 1].size for number in numbers), document.size),
-            mirrors=_shown_mirrors(files[numbers[0] - 1].urls) if len(numbers) == 1 else (),
-        )
-        for numbers in groups.values()
-    }
-
-
-def _shown_mirrors(urls: Sequence[str]) -> tuple[str, ...]:
-    return tuple(url for url in urls[:MAX_MIRRORS] if len(url.encode()) <= MAX_MIRROR_BYTES and redact_url(url) == url)
-
-
-def _display_name(names: Iterable[str]) -> str:
-    first, *others = names
-    return f"{first} and {len(others):,} more" if others else first

@@ -22,7 +22,7 @@ async def test_cancelled_request_lasts_until_its_input_is_parsed(kind: str, monk
         finish.wait(10)
 
     monkeypatch.setattr(input_file, "read", parse)
-    monkeypatch.setattr(document_replication, "_read", parse)
+    monkeypatch.setattr(document_replication, "describe_document", parse)
     documents = document_replication.Documents(Mock(), Mock(), Mock(), Mock())
     submissions = Submissions(Mock(), Mock(), Mock(), Mock(), documents, Mock())
     request = asyncio.create_task(

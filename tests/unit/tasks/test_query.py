@@ -29,7 +29,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.tasks import query as query_module
-from ariacluster_node.tasks import query as task_index_module
+from ariacluster_node.tasks import sort_and_search_index as task_index_module
 from ariacluster_node.tasks.query import TaskQuery
 from tests.support.fakes.site import FakeSite, SiteNode
 from tests.support.models.copy_cluster import report
