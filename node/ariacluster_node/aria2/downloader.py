@@ -550,7 +550,7 @@ class Aria2Downloader:
 
     async def _launch(self) -> Aria2Process:
         assert self._program is not None  # `start` found it
-        aria2 = await Aria2Process.start(self._program, self._data, self._flags)
+        aria2 = await Aria2Process.start(self._program, self._data, self._flags, lambda method, gid: self._notify())
         try:
             while (limits := self._limits) is not None:
                 await _apply_limits(aria2.rpc, limits)
@@ -566,7 +566,6 @@ class Aria2Downloader:
     def _on_start(self, aria2: Aria2Process) -> None:
         self.version = aria2.version
         self._needed_at = time.monotonic()
-        aria2.rpc.on_event = lambda method, gid: self._notify()
         self._notify()
 
     def _on_exit(self, was_killed: bool) -> None:

@@ -19,7 +19,7 @@ from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster.timing import Backoff
 from ariacluster_node.aria2.binary import Program
 from ariacluster_node.aria2.command_line import Aria2Flags, command_line
-from ariacluster_node.aria2.rpc import DOWN, Refused, Rpc
+from ariacluster_node.aria2.rpc import DOWN, OnEvent, Refused, Rpc
 from ariacluster_node.system.child_environment import child_environment
 from ariacluster_node.system.disk_reserve import with_reserve
 
@@ -123,13 +123,13 @@ class Aria2Process:
         self.version = version
 
     @classmethod
-    async def start(cls, program: Program, data: Path, flags: Aria2Flags) -> "Aria2Process":
+    async def start(cls, program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> "Aria2Process":
         """Start aria2c on free ports. `data`: absolute path of the data folder. Raises `StartFailed`."""
         await asyncio.to_thread(stop_orphan, data)
         failure = ""
         for _ in range(_START_ATTEMPTS):
             try:
-                return await _start_once(program, data, flags)
+                return await _start_once(program, data, flags, on_event)
             except Unavailable as error:
                 failure = error.detail
                 log.info("aria2 did not start", reason=failure)
@@ -151,7 +151,7 @@ def _limit_memory(pid: int) -> None:
                 process.rlimit(psutil.RLIMIT_DATA, (MAX_MEMORY_BYTES, hard))
 
 
-async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2Process:
+async def _start_once(program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> Aria2Process:
     """Raise `Unavailable` if aria2c exits or does not respond, or if another program has its port."""
     secret = secrets.token_hex(16)
     secret_file, error_file = data / "aria2c.secret.conf", data / "aria2c.err"
@@ -183,7 +183,7 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
             await _write_for_start(data, partial(write_pid_file, data, process.pid))
         except OSError as error:
             raise _unwritable(data, error) from None
-        rpc = await _wait_for_rpc(process, rpc_port, secret, error_file)
+        rpc = await _wait_for_rpc(process, rpc_port, secret, error_file, on_event)
         try:
             version = str((await rpc.call("aria2.getVersion"))["version"])
         except BaseException:
@@ -209,9 +209,11 @@ def _unwritable(data: Path, error: OSError) -> StartFailed:
     return StartFailed(f"The node cannot write to its data folder {data}: {error.strerror}.")
 
 
-async def _wait_for_rpc(process: asyncio.subprocess.Process, port: int, secret: str, error_file: Path) -> Rpc:
+async def _wait_for_rpc(
+    process: asyncio.subprocess.Process, port: int, secret: str, error_file: Path, on_event: OnEvent
+) -> Rpc:
     """Try to connect until aria2c responds or exits."""
-    opening = asyncio.create_task(_connect(port, secret))
+    opening = asyncio.create_task(_connect(port, secret, on_event))
     exited = asyncio.create_task(process.wait())
     try:
         # aria2 keeps running if it can bind only [::1]. The program on 127.0.0.1 may then never respond.
@@ -228,10 +230,10 @@ async def _wait_for_rpc(process: asyncio.subprocess.Process, port: int, secret: 
         await asyncio.gather(opening, exited, return_exceptions=True)
 
 
-async def _connect(port: int, secret: str) -> Rpc:
+async def _connect(port: int, secret: str, on_event: OnEvent) -> Rpc:
     while True:
         try:
-            return await Rpc.open(port, secret)
+            return await Rpc.open(port, secret, on_event)
         except Refused:
             raise Unavailable("engine.start_port", port=str(port)) from None
         except Unavailable:

@@ -33,6 +33,9 @@ DOWN = "engine.restarting"
 
 _Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[Literal[False]]"
 
+OnEvent = Callable[[str, str], None]
+"""Handles a notification of aria2. It gets the method, such as `aria2.onDownloadStart`, and the download's GID."""
+
 
 class Refused(Exception):
     """aria2 responded with an error. `code` is nearly always 1, so only the message is useful."""
@@ -68,10 +71,9 @@ class _Message(msgspec.Struct):
 class Rpc:
     """An open connection. It does not reconnect; `closed` is set when it ends."""
 
-    def __init__(self, session: aiohttp.ClientSession, socket: _Socket, secret: str) -> None:
+    def __init__(self, session: aiohttp.ClientSession, socket: _Socket, secret: str, on_event: OnEvent) -> None:
         self.closed = asyncio.Event()
-        self.on_event: Callable[[str, str], None] = lambda method, gid: None
-        """Called with a notification's method (`aria2.onDownloadStart` …) and its GID."""
+        self._on_event = on_event
         self._session = session
         self._socket = socket
         self._token = f"token:{secret}"
@@ -80,7 +82,7 @@ class Rpc:
         self._reader = asyncio.create_task(self._read())
 
     @classmethod
-    async def open(cls, port: int, secret: str) -> "Rpc":
+    async def open(cls, port: int, secret: str, on_event: OnEvent = lambda method, gid: None) -> "Rpc":
         """Connect to `port` on loopback and authenticate.
 
         Raises `Unavailable` if nothing listens yet, and `Refused` if the secret is rejected, which means that it is not
@@ -96,7 +98,7 @@ class Rpc:
         except BaseException:
             await session.close()
             raise
-        rpc = cls(session, socket, secret)
+        rpc = cls(session, socket, secret, on_event)
         try:
             # Some builds send notifications only after the first authenticated call.
             await rpc.call("aria2.getVersion")
@@ -187,7 +189,7 @@ class Rpc:
     def _handle_message(self, message: _Message) -> None:
         if message.id is None:
             for event in message.params:
-                self.on_event(message.method, event.get("gid", ""))
+                self._on_event(message.method, event.get("gid", ""))
             return
         answer = self._pending.get(message.id)
         if answer is None or answer.done():  # the caller has timed out

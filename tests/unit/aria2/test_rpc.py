@@ -57,8 +57,13 @@ async def server(request: pytest.FixtureRequest) -> AsyncIterator[Server]:
 
 
 @pytest.fixture
-async def rpc(server: Server) -> AsyncIterator[Rpc]:
-    rpc = await Rpc.open(server.port, "right")
+def events() -> list[tuple[str, str]]:
+    return []
+
+
+@pytest.fixture
+async def rpc(server: Server, events: list[tuple[str, str]]) -> AsyncIterator[Rpc]:
+    rpc = await Rpc.open(server.port, "right", lambda method, gid: events.append((method, gid)))
     yield rpc
     await rpc.close()
 
@@ -129,9 +134,7 @@ async def test_call_times_out_and_late_response_is_ignored(server: Server, rpc: 
     assert await rpc.call("aria2.x") == "mine"
 
 
-async def test_notifications_are_forwarded(server: Server, rpc: Rpc) -> None:
-    events: list[tuple[str, str]] = []
-    rpc.on_event = lambda method, gid: events.append((method, gid))
+async def test_notifications_are_forwarded(server: Server, rpc: Rpc, events: list[tuple[str, str]]) -> None:
     await server.sockets[0].send_json({"jsonrpc": "2.0", "method": "aria2.onDownloadStop", "params": [{"gid": "aa"}]})
     await until(lambda: events, "an event")
     assert events == [("aria2.onDownloadStop", "aa")]
