@@ -20,7 +20,7 @@ from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.origin_session import OriginSession, Response, name_of_server
 from ariacluster_node.gateway.reader_priority import STALL_S, STEP_BYTES, ReaderPriority
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
+from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, FileSpec, Mirror, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
@@ -249,10 +249,10 @@ class GatewayDownload:
             body = Part(self.uplinks, file, mirror, start, start + length, response)
         return body, response.extent, _passed_headers(response)
 
-    async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], read_version: ReadVersion) -> None:
+    async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], fetch_version: FetchVersion) -> None:
         """Raise `GatewayError` unless the file that aria2 is about to get fits the bytes that it has."""
         for file, mirror in self._ftp_files.get((server, path), ()):
-            await file.check_ftp(mirror, read_version)
+            await file.check_ftp(mirror, fetch_version)
 
     async def _within_limits(self, body: Body) -> AsyncIterator[bytes]:
         async for block in body.blocks():

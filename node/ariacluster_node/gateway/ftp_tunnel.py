@@ -141,12 +141,12 @@ class _ControlConnection:
         return reply
 
     async def _check_version(self) -> None:
-        async def read_version() -> Version:
+        async def fetch_version() -> Version:
             date = (await self._send(b"MDTM %b\r\n" % self._name)).http_date
             return Version(size=self._size, last_modified=date, date=self._download.session.clock.now())
 
         # aria2 changes to the home folder first.
-        await self._download.check_ftp_file(self._address, (*self._folders[1:], self._name), read_version)
+        await self._download.check_ftp_file(self._address, (*self._folders[1:], self._name), fetch_version)
 
     async def _enter_passive_mode(self) -> FtpReply:
         """Behind a proxy, aria2 knows only PASV, which doesn't work with IPv6. It ignores the address in the reply."""

@@ -70,7 +70,7 @@ _CONDITION_REFUSED = (400, 412)
 _SIGNED = re.compile(r"(?i)[?&_-](?:ip|exp|expires|md5|sig|signature|token)=")
 """Query fields of links that are valid only for one client or for a while."""
 
-ReadVersion = Callable[[], Awaitable[Version]]
+FetchVersion = Callable[[], Awaitable[Version]]
 """Asks a server which version it has now. Raises `GatewayError`."""
 
 
@@ -287,14 +287,14 @@ class RemoteFile:
         if 0 < size < limit and await response.read_ahead(size):
             self.is_chunked, self.omitted_length = True, size
 
-    async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
+    async def check_ftp(self, mirror: Mirror, fetch_version: FetchVersion) -> None:
         """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""
-        seen = await read_version()
+        seen = await fetch_version()
         self._check_listed_size(seen.size or None)
         if not self._is_named:
             self._look_up_versions(to_file_name(name_of_url(mirror.link)))
         try:
-            await self._remember(mirror, await self._verify(mirror, seen, read_version))
+            await self._remember(mirror, await self._verify(mirror, seen, fetch_version))
         except GatewayError as error:
             self._note_change(mirror, error)
             raise
@@ -350,7 +350,7 @@ class RemoteFile:
             if isinstance(error, GatewayError):
                 error.is_redirected = response.url != mirror.link and self._has_sent
             raise
-        if response.is_closed:  # `_close_and_ask` has settled a doubt, which the next response won't raise
+        if response.is_closed:  # `_fetch_version` has settled a doubt, which the next response won't raise
             return await self._open_address(mirror, wanted, address, plain_hops)
         if response.extent.start == wanted.start:
             return response
@@ -403,7 +403,7 @@ class RemoteFile:
         known = self._versions.get(mirror.key)
         if known and response.status == 206 and lacks_validators(known, seen):
             seen = await self._add_validators(mirror, response, known, seen)
-        kept = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
+        kept = await self._verify(mirror, seen, partial(self._fetch_version, mirror, response, hangs_up=True))
         # The servers behind one link may give the same file different media types or encodings.
         if not response.extent.start and 0 < seen.size == kept.size:
             kept = replace(kept, media_type=seen.media_type, encoding=seen.encoding)
@@ -426,7 +426,7 @@ class RemoteFile:
         could be newer than the answer.
         """
         try:
-            whole = await self._ask(mirror, response)
+            whole = await self._fetch_version(mirror, response)
         except GatewayError:
             if known.validator and mirror.knows_if_range:
                 whole = known  # the server may allow only one connection, so If-Range has to be enough
@@ -435,7 +435,7 @@ class RemoteFile:
             else:
                 await asyncio.sleep(RATE_LIMIT_S)
                 try:
-                    whole = await self._ask(mirror, response)
+                    whole = await self._fetch_version(mirror, response)
                 except GatewayError:  # the open response may be the cause, so a new attempt would fail here again
                     raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
         return replace(whole, size=seen.size or whole.size)
@@ -528,7 +528,7 @@ class RemoteFile:
 
     # -- one version -------------------------------------------------------------------------------------------------
 
-    async def _verify(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
+    async def _verify(self, mirror: Mirror, seen: Version, fetch_version: FetchVersion) -> Version:
         """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
         if seen.size > MAX_SIZE:
             reason = message("failure.too_large", most=format_size(MAX_SIZE))
@@ -543,7 +543,7 @@ class RemoteFile:
             try:
                 if lacks_validators(known, seen):
                     raise self._changed(mirror)  # nothing shows that it is the same file
-                return await self._compare(mirror, known, seen, ask_again)
+                return await self._compare(mirror, known, seen, fetch_version)
             except GatewayError:
                 if not self._spec.has_checksum:
                     raise
@@ -551,14 +551,14 @@ class RemoteFile:
         first = known or min(self._versions.values(), key=lambda one: one.date)
         content = Version(size=first.size, head=first.head)
         if self._spec.has_checksum:  # aria2 verifies the rest
-            return await self._compare(mirror, content, seen, ask_again)
+            return await self._compare(mirror, content, seen, fetch_version)
         if all(one.links != key_of(self._session.links) for one in self._versions.values()):
             # The user claims that a new link has the same file. Only the same server can contradict that, by its date.
             date = first.strong_date if first.server == name_of_server(mirror.link) else ""
             known = replace(content, last_modified=date, date=first.date if date else 0)
-            return await self._compare(mirror, known, seen, ask_again)
-        kept = await self._compare(mirror, replace(content, date=first.date), seen, ask_again)
-        return with_new_validators(kept, await self._admit(mirror, first, seen, ask_again))
+            return await self._compare(mirror, known, seen, fetch_version)
+        kept = await self._compare(mirror, replace(content, date=first.date), seen, fetch_version)
+        return with_new_validators(kept, await self._admit(mirror, first, seen, fetch_version))
 
     def _knows_all_bytes(self) -> bool:
         """Return whether the recorded versions describe all bytes that aria2 has.
@@ -571,29 +571,29 @@ class RemoteFile:
             one.in_metalink == self._spec.in_metalink and not one.has_checksum for one in self._versions.values()
         )
 
-    async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
+    async def _compare(self, mirror: Mirror, known: Version, seen: Version, fetch_version: FetchVersion) -> Version:
         """Like `_verify`, against one known version. Further requests settle a doubt."""
         kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
         kept = replace(kept, head=kept.head or seen.head or known.head)
         verdict = compare(known, seen)
         if verdict is Verdict.CHECK_DATE:
-            if await _sends_clock(known, seen, ask_again):
+            if await _sends_clock(known, seen, fetch_version):
                 return replace(kept, last_modified="", date=0, is_unsteady=True)
         elif verdict is Verdict.CHECK_HEAD and known.head:
-            with_head = seen if seen.head else await ask_again()
+            with_head = seen if seen.head else await fetch_version()
             if with_head.head and compare(known, with_head) is not Verdict.CHANGED:
                 return without_differences(kept, seen)
         elif verdict is Verdict.SAME:
             return with_new_validators(kept, seen)
         raise self._changed(mirror)
 
-    async def _admit(self, mirror: Mirror, first: Version, seen: Version, ask_again: ReadVersion) -> Version:
+    async def _admit(self, mirror: Mirror, first: Version, seen: Version, fetch_version: FetchVersion) -> Version:
         """Return the version of a further mirror, whose validators are its own. Raises `GatewayError` unless it has the file.
 
         It has if a known mirror still has its version, and both begin with the same bytes. FTP doesn't show these.
         """
         # This comes first, because the file may be replaced after the known mirror has answered.
-        whole, head = await ask_again(), first.head
+        whole, head = await fetch_version(), first.head
         if telling := {key for key, one in self._versions.items() if one.etag or one.modified}:
             head = ""
             for one in self.mirrors if mirror in self.mirrors else ():
@@ -606,25 +606,30 @@ class RemoteFile:
             raise self._changed(mirror)
         return whole
 
-    async def _close_and_ask(self, mirror: Mirror, response: Response) -> Version:
-        """Like `_ask`, but close the response first, because many file hosts allow only one connection."""
-        mirror.hang_up(response)
-        seen = await self._ask(mirror, response)
-        mirror.has_hung_up = True
-        return seen
+    async def _fetch_version(self, mirror: Mirror, response: Response, *, hangs_up: bool = False) -> Version:
+        """Make a new request to the server that has sent `response`, and return the version that it has now.
 
-    async def _ask(self, mirror: Mirror, response: Response) -> Version:
-        """Return the version that the server of an earlier response has now. Raises `GatewayError`."""
-        # The link may lead to another server each time, so it is asked only if the address fails, as expired ones do.
+        With `hangs_up`, `response` is closed first, because many file hosts allow only one connection. Raises `GatewayError`.
+        """
+        if hangs_up:
+            mirror.hang_up(response)
+        seen = None
+        # The link may lead to another server each time, so it is requested only if the address behind it fails, as an expired
+        # address does.
         if response.url != mirror.link and not mirror.signs_ranges:
             try:
-                return await self._version_at(mirror, response.url)
+                seen = await self._version_at(mirror, response.url)
             except GatewayError as error:
                 if error.retry_after:
                     raise
-        return await self._version_at(mirror, "")
+        if seen is None:
+            seen = await self._version_at(mirror, "")
+        if hangs_up:
+            mirror.has_hung_up = True  # The new response was closed unread, too.
+        return seen
 
     async def _version_at(self, mirror: Mirror, address: str) -> Version:
+        """Request the file at `address`, or at the mirror's link if that is empty, and read only its version."""
         with closing(await self._get(mirror, {}, address)) as again:
             seen = await self._read_version(again)
             self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)
@@ -636,12 +641,12 @@ class RemoteFile:
         return GatewayError(retry.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
 
 
-async def _sends_clock(known: Version, seen: Version, ask_again: ReadVersion) -> bool:
+async def _sends_clock(known: Version, seen: Version, fetch_version: FetchVersion) -> bool:
     """Return whether the server sends the current time as the file's date. Raises `GatewayError`."""
     answers = [seen]
     for _ in range(CLOCK_CHECKS):
         await asyncio.sleep(NEXT_DATE_AFTER_S)
-        answers.append(await ask_again())
+        answers.append(await fetch_version())
         if not is_clock(known, answers):
             return False
     return True
