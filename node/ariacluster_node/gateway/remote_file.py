@@ -29,15 +29,23 @@ from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.origin_session import HEAD_BYTES, OriginSession, Response, name_of_server
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
-from ariacluster_node.gateway.version_record import VersionRecord, Versions, key_of
+from ariacluster_node.gateway.version_record import VersionRecord, key_of
 from ariacluster_node.gateway.versions import (
+    Case,
+    FileState,
+    Judgment,
     Verdict,
     Version,
-    compare,
+    Versions,
+    has_same_head,
     is_clock,
+    is_confirmed,
+    judge,
+    judge_with_checksum,
     lacks_validators,
-    share_validator,
+    mirrors_that_can_confirm,
     version_of,
+    version_to_record,
     with_new_validators,
     without_differences,
 )
@@ -441,7 +449,7 @@ class RemoteFile:
         return replace(whole, size=seen.size or whole.size)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
-        seen = replace(seen, links=key_of(self._session.links), server=name_of_server(mirror.link))
+        seen = replace(seen, links=self._links_key, server=name_of_server(mirror.link))
         seen = replace(seen, in_metalink=self._spec.in_metalink, has_checksum=self._spec.has_checksum)
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
@@ -528,83 +536,87 @@ class RemoteFile:
 
     # -- one version -------------------------------------------------------------------------------------------------
 
+    @cached_property
+    def _links_key(self) -> str:
+        return key_of(self._session.links)
+
     async def _verify(self, mirror: Mirror, seen: Version, fetch_version: FetchVersion) -> Version:
-        """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
+        """Check that a response with the version `seen` fits aria2's bytes, and return the version to record for the mirror.
+
+        `versions.judge` decides; this method makes the further requests that a verdict needs. Raises `GatewayError`.
+        """
         if seen.size > MAX_SIZE:
             reason = message("failure.too_large", most=format_size(MAX_SIZE))
             raise GatewayError(retry.BAD_RESPONSE, reason, kind=FailureKind.LINK)
-        if not (self._spec.has_checksum or self._knows_all_bytes()):
-            raise self._changed(mirror)
-        if not self._versions:
-            return seen
-        sharing = (one for one in self._versions.values() if share_validator(one, seen))
-        known = self._versions.get(mirror.key) or next(sharing, None)
-        if known and not self.is_in_doubt:
-            try:
-                if lacks_validators(known, seen):
-                    raise self._changed(mirror)  # nothing shows that it is the same file
-                return await self._compare(mirror, known, seen, fetch_version)
-            except GatewayError:
-                if not self._spec.has_checksum:
-                    raise
-                self.is_in_doubt = True
-        first = known or min(self._versions.values(), key=lambda one: one.date)
-        content = Version(size=first.size, head=first.head)
-        if self._spec.has_checksum:  # aria2 verifies the rest
-            return await self._compare(mirror, content, seen, fetch_version)
-        if all(one.links != key_of(self._session.links) for one in self._versions.values()):
-            # The user claims that a new link has the same file. Only the same server can contradict that, by its date.
-            date = first.strong_date if first.server == name_of_server(mirror.link) else ""
-            known = replace(content, last_modified=date, date=first.date if date else 0)
-            return await self._compare(mirror, known, seen, fetch_version)
-        kept = await self._compare(mirror, replace(content, date=first.date), seen, fetch_version)
-        return with_new_validators(kept, await self._admit(mirror, first, seen, fetch_version))
-
-    def _knows_all_bytes(self) -> bool:
-        """Return whether the recorded versions describe all bytes that aria2 has.
-
-        A checksum admits bytes of any version. A link that starts or stops leading to a Metalink may have another file.
-        """
-        if not self._versions:
-            return self.name not in self._record.partial_files
-        return all(
-            one.in_metalink == self._spec.in_metalink and not one.has_checksum for one in self._versions.values()
+        state = FileState(
+            self._versions,
+            self._links_key,
+            is_resumed=self.name in self._record.partial_files,
+            in_metalink=self._spec.in_metalink,
+            has_checksum=self._spec.has_checksum,
+            is_in_doubt=self.is_in_doubt,
         )
+        judgment = judge(state, mirror.key, name_of_server(mirror.link), seen)
+        if judgment.case is Case.FIRST_RESPONSE:
+            return seen
+        try:
+            kept = await self._apply_verdict(mirror, judgment, seen, fetch_version)
+        except GatewayError:
+            if not (judgment.case is Case.KNOWN_SOURCE and self._spec.has_checksum):
+                raise
+        else:
+            if judgment.case is Case.FURTHER_MIRROR:
+                return with_new_validators(
+                    kept, await self._confirm_mirror(mirror, judgment.known, seen, fetch_version)
+                )
+            return kept
+        # The file may have been replaced, but the download can go on, because its checksum will tell.
+        self.is_in_doubt = True
+        return await self._apply_verdict(mirror, judge_with_checksum(judgment.known, seen), seen, fetch_version)
 
-    async def _compare(self, mirror: Mirror, known: Version, seen: Version, fetch_version: FetchVersion) -> Version:
-        """Like `_verify`, against one known version. Further requests settle a doubt."""
-        kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
-        kept = replace(kept, head=kept.head or seen.head or known.head)
-        verdict = compare(known, seen)
-        if verdict is Verdict.CHECK_DATE:
-            if await _sends_clock(known, seen, fetch_version):
-                return replace(kept, last_modified="", date=0, is_unsteady=True)
-        elif verdict is Verdict.CHECK_HEAD and known.head:
-            with_head = seen if seen.head else await fetch_version()
-            if with_head.head and compare(known, with_head) is not Verdict.CHANGED:
-                return without_differences(kept, seen)
-        elif verdict is Verdict.SAME:
+    async def _apply_verdict(
+        self, mirror: Mirror, judgment: Judgment, seen: Version, fetch_version: FetchVersion
+    ) -> Version:
+        """Make the check that the verdict asks for, if any, and return the version to record. Raises `GatewayError`."""
+        known = judgment.known
+        kept = version_to_record(self._versions.get(mirror.key), known, seen)
+        if judgment.verdict is Verdict.SAME:
             return with_new_validators(kept, seen)
+        if judgment.verdict is Verdict.CHECK_DATE and await _sends_clock(known, seen, fetch_version):
+            return replace(kept, last_modified="", date=0, is_unsteady=True)
+        if judgment.verdict is Verdict.CHECK_HEAD:
+            with_head = seen if seen.head else await fetch_version()
+            if has_same_head(known, with_head):
+                return without_differences(kept, seen)
         raise self._changed(mirror)
 
-    async def _admit(self, mirror: Mirror, first: Version, seen: Version, fetch_version: FetchVersion) -> Version:
-        """Return the version of a further mirror, whose validators are its own. Raises `GatewayError` unless it has the file.
+    async def _confirm_mirror(
+        self, mirror: Mirror, known: Version, seen: Version, fetch_version: FetchVersion
+    ) -> Version:
+        """Accept a new mirror if a known one still serves our version, and both start with the same bytes.
 
-        It has if a known mirror still has its version, and both begin with the same bytes. FTP doesn't show these.
+        Return the new mirror's version. Raises `GatewayError`. An FTP mirror doesn't show its first bytes, so it is accepted
+        only if no known mirror has validators.
         """
-        # This comes first, because the file may be replaced after the known mirror has answered.
-        whole, head = await fetch_version(), first.head
-        if telling := {key for key, one in self._versions.items() if one.etag or one.modified}:
-            head = ""
-            for one in self.mirrors if mirror in self.mirrors else ():
-                if one.key in telling and not head:
-                    with suppress(GatewayError), closing(await self.open(one, ByteRange(0, HEAD_BYTES))) as response:
-                        head = response.head_hash
+        # The new mirror is asked first, because the file may be replaced after the known mirror has answered.
+        whole = await fetch_version()
+        head = known.head
+        if keys := mirrors_that_can_confirm(self._versions):
+            head = await self._fetch_head_hash(keys) if mirror in self.mirrors else ""
             if not head:
                 raise UnconfirmedMirror(name_of_server(mirror.link))
-        if compare(replace(seen, head=head), whole) is Verdict.CHANGED:
+        if not is_confirmed(seen, whole, head):
             raise self._changed(mirror)
         return whole
+
+    async def _fetch_head_hash(self, keys: set[str]) -> str:
+        """Return the hash of the file's first bytes from a mirror with one of these keys; empty if none has our version."""
+        for mirror in self.mirrors:
+            if mirror.key in keys:
+                with suppress(GatewayError), closing(await self.open(mirror, ByteRange(0, HEAD_BYTES))) as response:
+                    if head := response.head_hash:
+                        return head
+        return ""
 
     async def _fetch_version(self, mirror: Mirror, response: Response, *, hangs_up: bool = False) -> Version:
         """Make a new request to the server that has sent `response`, and return the version that it has now.

@@ -10,12 +10,9 @@ from pathlib import Path
 import msgspec
 
 from ariacluster.credential_detection import public_link
-from ariacluster_node.gateway.versions import Version
+from ariacluster_node.gateway.versions import Versions
 from ariacluster_node.storage.partial_downloads import MAX_CONTROL_BYTES, SUFFIX, VERSIONS
 from ariacluster_node.storage.safe_paths import list_tree
-
-Versions = dict[str, Version]
-"""The versions of one file, by `key_of` the link: each mirror has its own validators."""
 
 _LINE = msgspec.json.Decoder(tuple[str, Versions])
 

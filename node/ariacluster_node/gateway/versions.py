@@ -5,6 +5,7 @@ import zlib
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from itertools import pairwise
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -25,26 +26,28 @@ _PARTS = re.compile(r'(?:etag:("[^"]*"))? ?(?:date:(.*))?')
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The version of a file, as a response describes it. Unknown fields are empty or 0.
-
-    `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
-    `links`: a hash of the task's links at that time. `server`: that of the link. `is_unsteady`: a validator has been
-    dropped, because it differs between responses with the same file. `in_metalink` and `has_checksum`: as in the `FileSpec` at
-    that time.
-    """
+    """The version of a file, as a response describes it. Unknown fields are empty or 0."""
 
     size: int = 0
+    """The size of the whole file in bytes."""
     etag: str = ""
     last_modified: str = ""
     date: int = 0
+    """The server's time when it sent the response, in ms since the epoch."""
     head: str = ""
+    """A hash of the file's first bytes."""
     media_type: str = ""
     encoding: str = ""
     links: str = ""
+    """A hash of the links that the task had when this version was recorded."""
     server: str = ""
+    """The host of the link that has sent this version."""
     is_unsteady: bool = False
+    """Whether the ETag or the date was dropped, because the server sends different ones for the same file."""
     in_metalink: bool = False
+    """Whether a Metalink listed the file when this version was recorded."""
     has_checksum: bool = False
+    """Whether aria2 had a checksum for the file when this version was recorded."""
 
     @property
     def modified(self) -> int:
@@ -72,11 +75,150 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return " ".join(part for part in (etag and f"etag:{etag}", date and f"date:{date}") if part)
 
 
+Versions = dict[str, Version]
+"""The versions of one file, by the hash of a mirror's link (`key_of`). Each mirror has its own validators."""
+
+
 class Verdict(Enum):
+    """Whether a response has the same version of a file as an earlier one, or which further check can tell."""
+
     SAME = "same"
     CHANGED = "changed"
-    CHECK_HEAD = "the same if the first bytes are: the machines of one site often have their own ETags or dates"
-    CHECK_DATE = "the same if the date keeps moving: a script sends the current time"
+    CHECK_HEAD = "check head"
+    """The file is the same if its first bytes are. The machines of one site often have their own ETags or dates."""
+    CHECK_DATE = "check date"
+    """The file is the same if its date keeps moving in further responses, which means that a script sends the current time."""
+
+
+class Case(Enum):
+    """How a response relates to the bytes that aria2 has of a file. The first case that applies counts; see `judge`."""
+
+    UNKNOWN_BYTES = "unknown bytes"
+    """aria2 has bytes whose version is not recorded, and no checksum will verify the file."""
+    FIRST_RESPONSE = "first response"
+    """No version is recorded yet, so there is nothing to compare the response with."""
+    KNOWN_SOURCE = "known source"
+    """The mirror has answered before, or it sends the same ETag or date as another mirror that has."""
+    CHECKSUM = "checksum"
+    """The validators can't be compared, but aria2 will verify the finished file with its checksum."""
+    NEW_LINKS = "new links"
+    """The user has changed the task's links, and so claims that the new ones have the same file."""
+    FURTHER_MIRROR = "further mirror"
+    """Another of the task's links answers for the first time, and has validators of its own."""
+
+
+class FileState(NamedTuple):
+    """What a download knows about one of its files when a response for that file arrives."""
+
+    versions: Versions
+    """The versions of the bytes that aria2 has."""
+    links: str
+    """A hash of the links that the task has now."""
+    is_resumed: bool = False
+    """Whether a partial file was on the disk when this attempt began."""
+    in_metalink: bool = False
+    has_checksum: bool = False
+    is_in_doubt: bool = False
+    """Whether a server may have replaced the file already, so that only the checksum can tell."""
+
+
+class Judgment(NamedTuple):
+    """The result of comparing a response with the bytes that aria2 has."""
+
+    case: Case
+    known: Version
+    """The facts about aria2's bytes that the response was compared with."""
+    verdict: Verdict
+
+
+def judge(file: FileState, mirror_key: str, server: str, seen: Version) -> Judgment:
+    """Decide whether a response with the version `seen` may be combined with the bytes that aria2 has of a file.
+
+    `mirror_key` is the hash of the link that has answered, and `server` is its host.
+
+        case            | the known version that `seen` is compared with           | verdict
+        UNKNOWN_BYTES   | none                                                     | CHANGED
+        FIRST_RESPONSE  | none                                                     | SAME
+        KNOWN_SOURCE    | that mirror's, if `seen` lacks its kinds of validators   | CHANGED
+        KNOWN_SOURCE    | that mirror's                                            | as `compare`
+        CHECKSUM        | size and first bytes                                     | as `compare`
+        NEW_LINKS       | size and first bytes; for the same server also the date  | as `compare`
+        FURTHER_MIRROR  | size, first bytes, and the time when the download began  | as `compare`
+
+    A further mirror must pass `is_confirmed`, too.
+    """
+    if not (file.has_checksum or _describes_all_bytes(file)):
+        return Judgment(Case.UNKNOWN_BYTES, Version(), Verdict.CHANGED)
+    if not file.versions:
+        return Judgment(Case.FIRST_RESPONSE, Version(), Verdict.SAME)
+    with_same_validator = (version for version in file.versions.values() if _share_validator(version, seen))
+    of_source = file.versions.get(mirror_key) or next(with_same_validator, None)
+    if of_source and not file.is_in_doubt:
+        if lacks_validators(of_source, seen):
+            return Judgment(Case.KNOWN_SOURCE, of_source, Verdict.CHANGED)  # Nothing shows that it is the same file.
+        return _compared(Case.KNOWN_SOURCE, of_source, seen)
+    first = of_source or min(file.versions.values(), key=lambda version: version.date)
+    if file.has_checksum:
+        return judge_with_checksum(first, seen)
+    known = Version(size=first.size, head=first.head)
+    if all(version.links != file.links for version in file.versions.values()):
+        # Only the same server can contradict the user's claim, by sending another date.
+        if first.server == server and first.strong_date:
+            known = replace(known, last_modified=first.strong_date, date=first.date)
+        return _compared(Case.NEW_LINKS, known, seen)
+    return _compared(Case.FURTHER_MIRROR, replace(known, date=first.date), seen)
+
+
+def judge_with_checksum(known: Version, seen: Version) -> Judgment:
+    """Compare only the size and the first bytes, for a file whose checksum aria2 will verify."""
+    return _compared(Case.CHECKSUM, Version(size=known.size, head=known.head), seen)
+
+
+def _compared(case: Case, known: Version, seen: Version) -> Judgment:
+    verdict = compare(known, seen)
+    if verdict is Verdict.CHECK_HEAD and not known.head:  # There are no first bytes to compare with.
+        verdict = Verdict.CHANGED
+    return Judgment(case, known, verdict)
+
+
+def _describes_all_bytes(file: FileState) -> bool:
+    """Return whether the recorded versions describe all bytes that aria2 has of a file.
+
+    They don't if the file had a checksum earlier, because bytes of any version were accepted then. Nor do they if the link has
+    started or stopped leading to a Metalink, because it may have another file now.
+    """
+    if not file.versions:
+        return not file.is_resumed
+    return all(
+        version.in_metalink == file.in_metalink and not version.has_checksum for version in file.versions.values()
+    )
+
+
+def version_to_record(recorded: Version | None, known: Version, seen: Version) -> Version:
+    """Return the version to record for a mirror whose response `seen` has been accepted.
+
+    That is the version already `recorded` for the mirror, or else `seen`. `known` fills in a missing size or head.
+    """
+    kept = recorded or replace(seen, size=seen.size or known.size)
+    return replace(kept, head=kept.head or seen.head or known.head)
+
+
+def has_same_head(known: Version, with_head: Version) -> bool:
+    """Return whether a response with the file's first bytes shows that the file is the same, after `Verdict.CHECK_HEAD`."""
+    return bool(with_head.head) and compare(known, with_head) is not Verdict.CHANGED
+
+
+def mirrors_that_can_confirm(versions: Versions) -> set[str]:
+    """Return the keys of the mirrors that have sent an ETag or a date, and so can show that their file is still the same."""
+    return {key for key, version in versions.items() if version.etag or version.modified}
+
+
+def is_confirmed(seen: Version, whole: Version, known_head: str) -> bool:
+    """Return whether a further mirror has the file: it begins with the known first bytes, and has not changed meanwhile.
+
+    `seen` is the version of the mirror's first response, and `whole` that of a later response for the whole file.
+    """
+    return compare(replace(seen, head=known_head), whole) is not Verdict.CHANGED
 
 
 def version_of(headers: Mapping[str, str], size: int | None, head: str, now: int) -> Version:
@@ -143,7 +285,7 @@ def lacks_validators(known: Version, seen: Version) -> bool:
     return bool(known.etag or known.modified) and not ((known.etag and seen.etag) or (known.modified and seen.modified))
 
 
-def share_validator(one: Version, other: Version) -> bool:
+def _share_validator(one: Version, other: Version) -> bool:
     """Return whether both have the same ETag or the same date."""
     return any(a and a == b for a, b in ((one.opaque_etag, other.opaque_etag), (one.modified, other.modified)))
 

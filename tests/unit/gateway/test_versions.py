@@ -4,10 +4,21 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster_node.gateway.response_headers import parse_date
 from ariacluster_node.gateway.version_record import VersionRecord
-from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
+from ariacluster_node.gateway.versions import (
+    Case,
+    FileState,
+    Verdict,
+    Version,
+    compare,
+    is_confirmed,
+    judge,
+    match,
+    version_of,
+)
 from ariacluster_node.storage.partial_downloads import VERSIONS
 
 OLD, NEW = "Wed, 21 Oct 2015 07:28:00 GMT", "Thu, 22 Oct 2015 07:28:00 GMT"
@@ -71,6 +82,61 @@ def test_age_of_a_date_is_measured_by_the_servers_clock() -> None:
 )
 def test_verdict_in_either_order(one: Version, other: Version, verdict: Verdict) -> None:
     assert (compare(one, other), compare(other, one)) == (verdict, verdict)
+
+
+def file_with(known: Version, **state: bool) -> FileState:
+    """Return a file that has bytes of this version, from the mirror `first` on the server `one.example`."""
+    return FileState({"first": replace(known, links="links", server="one.example")}, "links", **state)
+
+
+A = version('"a"', OLD, head="1")
+FILE, VERIFIED = file_with(A), file_with(A, has_checksum=True)
+RELINKED = FILE._replace(links="other links")
+FIRST, SECOND, SAME_SERVER = ("first", "one.example"), ("second", "two.example"), ("second", "one.example")
+
+
+@pytest.mark.parametrize(
+    ("file", "mirror", "seen", "case", "verdict"),
+    [
+        (FileState({}, "links", is_resumed=True), FIRST, A, Case.UNKNOWN_BYTES, CHANGED),
+        (file_with(replace(A, has_checksum=True)), FIRST, A, Case.UNKNOWN_BYTES, CHANGED),
+        (file_with(A, in_metalink=True), FIRST, A, Case.UNKNOWN_BYTES, CHANGED),
+        (FileState({}, "links"), FIRST, A, Case.FIRST_RESPONSE, SAME),
+        (FileState({}, "links", is_resumed=True, has_checksum=True), FIRST, A, Case.FIRST_RESPONSE, SAME),
+        (FILE, FIRST, A, Case.KNOWN_SOURCE, SAME),
+        (FILE, FIRST, version(), Case.KNOWN_SOURCE, CHANGED),
+        (FILE, FIRST, version('"b"', NEW), Case.KNOWN_SOURCE, CHANGED),
+        (FILE, FIRST, version('"b"', OLD), Case.KNOWN_SOURCE, CHECK_HEAD),
+        (file_with(version('"a"', OLD)), FIRST, version('"b"', OLD), Case.KNOWN_SOURCE, CHANGED),
+        (file_with(version("", JUST_NOW)), FIRST, version("", NOW), Case.KNOWN_SOURCE, CHECK_DATE),
+        (FILE, SECOND, version('"a"'), Case.KNOWN_SOURCE, SAME),
+        (VERIFIED, FIRST, version('"b"', NEW), Case.KNOWN_SOURCE, CHANGED),
+        (VERIFIED._replace(is_in_doubt=True), FIRST, version('"b"', NEW), Case.CHECKSUM, SAME),
+        (VERIFIED, SECOND, version('"b"', LATER), Case.CHECKSUM, SAME),
+        (VERIFIED, SECOND, version(size=6), Case.CHECKSUM, CHANGED),
+        (VERIFIED, SECOND, version(head="2"), Case.CHECKSUM, CHANGED),
+        (RELINKED, SECOND, version('"b"', NEW), Case.NEW_LINKS, SAME),
+        (RELINKED, SECOND, version('"b"', NEW, head="2"), Case.NEW_LINKS, CHANGED),
+        (RELINKED, SAME_SERVER, version('"b"'), Case.NEW_LINKS, SAME),
+        (RELINKED, SAME_SERVER, version('"b"', NEW), Case.NEW_LINKS, CHANGED),
+        (FILE, SECOND, version('"b"', NEW), Case.FURTHER_MIRROR, SAME),
+        (FILE, SECOND, version('"b"', NEW, size=6), Case.FURTHER_MIRROR, CHANGED),
+        (FILE, SECOND, version('"b"', LATER), Case.FURTHER_MIRROR, CHECK_DATE),
+    ],
+)
+def test_response_is_judged_by_its_case(
+    file: FileState, mirror: tuple[str, str], seen: Version, case: Case, verdict: Verdict
+) -> None:
+    judgment = judge(file, *mirror, seen)
+    assert (judgment.case, judgment.verdict) == (case, verdict)
+
+
+@pytest.mark.parametrize(
+    ("whole", "expected"),
+    [(version('"b"', head="1"), True), (version('"b"', head="2"), False), (version('"c"', head="1"), False)],
+)
+def test_further_mirror_must_keep_its_version_and_begin_with_the_known_bytes(whole: Version, expected: bool) -> None:
+    assert is_confirmed(version('"b"'), whole, "1") is expected
 
 
 def test_first_date_after_the_start_of_the_download_is_checked() -> None:
