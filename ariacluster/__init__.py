@@ -9,4 +9,7 @@ Invariants:
 """
 
 __version__ = "0.1.0"
-"""The version of all programs. pyproject.toml reads it here: looking it up in the installed package takes 10 ms."""
+"""The version of the command line, the node and the web app.
+
+pyproject.toml reads the version from here, because looking it up in the installed package would take 10 ms at each start.
+"""

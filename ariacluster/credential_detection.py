@@ -1,7 +1,10 @@
 """Find the secrets of a task: headers, passwords, and the passwords, tokens and passkeys in its links.
 
-`_map_named_secrets` alone decides what is secret. A secret is hidden from readers, is stored encrypted in the place where it
-was submitted, and goes only to the servers and by the route that it was entered with. The node's credential store encrypts.
+Only `_map_named_secrets` and the functions that it calls decide what is a secret. Three rules apply to every secret:
+
+- People who read the task see `***` instead.
+- The node stores it encrypted, at the position in the link, header or option where it was submitted.
+- It is sent only to the servers that it was entered for, and through the same proxies.
 """
 
 import re
@@ -16,30 +19,38 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import decoded, has_token, lower, split
 
 Change = Callable[[str], str]
+"""A function that gets the text of a secret and returns its replacement, such as the encrypted text."""
 
 NamedChange = Callable[[str, str], str]
-"""Gets the name and the text of a secret, and returns its replacement."""
+"""A function that gets the name of a secret (`header Cookie`) and its text, and returns the replacement."""
 
 MARK = "~"
-"""Prefix of an encrypted secret. Any text that looks encrypted is a secret, so encryption doesn't change their places."""
+"""The prefix of an encrypted secret.
+
+Any text that looks encrypted counts as a secret, so the same parts of a task are found before and after encryption.
+"""
 
 _ENCRYPTED = re.compile(MARK + "[A-Za-z0-9_-]{14,}+")
 
 _URL_IN_TEXT = re.compile(r'\b[A-Za-z][A-Za-z0-9+.-]{0,15}:(?://|\?)[^\s"\\]+')
 
 _LOGIN = re.compile(r"\A(\s*+(?:[A-Za-z][A-Za-z0-9+.-]*+:)?//|)([^/?#]*)@")
+"""Matches the start of a link up to its `@`. The groups are `SCHEME://` (may be empty) and `USER:PASSWORD`."""
 
 _LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z0-9]++://)?)([^/]*)@")
-"""aria2 also accepts proxies without a scheme."""
+"""Matches the login of a proxy, with the groups of `_LOGIN`. aria2 also accepts proxies without a scheme."""
 
 _QUERY_FIELD = re.compile(r"(?<=[?&;#])(?:([^=&;#?]++)=([^&;#]+)|[^&;#?]++)")
-"""A field of a query or fragment. It may have no name."""
+"""Matches one field of a query or fragment. The groups are its name and value; both are None unless it is `NAME=VALUE`."""
 
 _SECRET_NAME = re.compile(r"token|sig|key|pass|pwd|auth|secret|cred|session|policy|\A(?:k|pw|sid)\Z", re.IGNORECASE)
-"""Parts of the names of query fields in signed links. copyparty calls its keys `k`, and its password `pw`."""
+"""Matches the names of query fields that hold a secret, as in signed links.
+
+The file server copyparty calls its keys `k`, and its password `pw`.
+"""
 
 _PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
-"""The user's passkey in the URL of a private tracker."""
+"""Matches the user's passkey in the URL of a private tracker. The groups are the `/` or `=` before it, and the passkey."""
 
 PUBLIC_HEADERS = frozenset(
     {"accept", "accept-language", "accept-encoding", "cache-control", "dnt", "pragma", "range", "referer", "user-agent"}
@@ -47,6 +58,7 @@ PUBLIC_HEADERS = frozenset(
 """Headers that any server may see. All others count as secrets: many sites have a token header of their own."""
 
 LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"})
+"""The aria2 options that hold the user name and password for a download server."""
 
 ROUTE_OPTIONS = frozenset(
     {
@@ -61,17 +73,21 @@ ROUTE_OPTIONS = frozenset(
         TRUSTED_HOSTS,
     }
 )
-"""Options that decide which other machines can read a request. An empty one counts, too: it replaces that of the node.
-Tasks can't set `check-certificate`."""
+"""The aria2 options that decide which other machines can read a request, such as a proxy.
+
+An option with an empty value counts, too, because it overrides the node's own value. `check-certificate` is not listed, because
+tasks can't set it.
+"""
 
 ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host", "x-original-url", "x-rewrite-url"})
-"""Headers with which a proxy, or a server of several sites, chooses who gets a request, or for which link."""
+"""The headers that can make a proxy, or a server with several sites, pass a request to another site or path."""
 
 
 # -- what is secret ---------------------------------------------------------------------------------------------
 
 
 def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
+    """Return the spec with each secret replaced by the result of `change`; the same object if nothing changes."""
     if not (spec.headers or spec.options) and not any(map(_may_have_secrets, spec.urls)):
         return spec  # the common case
     urls = tuple(_url(url, change) for url in spec.urls)
@@ -87,6 +103,7 @@ def _may_have_secrets(url: str) -> bool:
 
 
 def _option(key: str, value: str, change: NamedChange) -> str:
+    """Return the value of an aria2 option with `change` applied to the secrets in it."""
     if key == "header":
         return "\n".join(_header(line, change) for line in value.split("\n"))
     if key.endswith("-passwd") or (key.endswith("-user") and _is_token(value)):
@@ -100,12 +117,15 @@ def _option(key: str, value: str, change: NamedChange) -> str:
     return value
 
 
-@lru_cache(maxsize=16)  # a global option gives all tasks the same hundreds of trackers
+# The result is cached, because a global option can give every task the same list of hundreds of trackers.
+@lru_cache(maxsize=16)
 def _has_private_tracker(trackers: str) -> bool:
+    """Return whether any URL in a comma-separated list of trackers contains a secret."""
     return any(_tracker(url, _hide) != url for url in trackers.split(","))
 
 
 def _header(header: str, change: NamedChange) -> str:
+    """Return a header line with `change` applied to its value, unless the header is public."""
     name, colon, value = header.partition(":")
     if not colon:
         return change("header", header)
@@ -115,11 +135,17 @@ def _header(header: str, change: NamedChange) -> str:
 
 
 def _url(url: str, change: NamedChange, owner: str = "the link", *, is_nested: bool = False) -> str:
+    """Return the link with `change` applied to its password, tokens and passkeys.
+
+    `owner` becomes part of the names of these secrets, as in `token of referer`. `is_nested` says that the link is itself the
+    value of a query field; links inside it are then not searched.
+    """
+
     def field(found: re.Match[str]) -> str:
         name, value = found.groups()
         if name is None:
             return change(f"token of {owner}", found[0]) if _is_token(decoded(found[0])) else found[0]
-        if name in ("xt", "dn"):  # of a magnet link
+        if name in ("xt", "dn"):  # The hash and the display name of a magnet link are public.
             return found[0]
         if name.partition(".")[0] == "tr" and not is_nested:
             return f"{name}={_tracker(value, change)}"
@@ -139,6 +165,7 @@ def _split_at_fields(url: str) -> tuple[str, str]:
 
 
 def _login(url: str, change: NamedChange, owner: str, pattern: re.Pattern[str]) -> str:
+    """Return the link with `change` applied to its password, and to its user name if that looks like a token."""
     if (found := pattern.match(url)) is None:
         return url
     prefix, login = found.groups()
@@ -149,7 +176,10 @@ def _login(url: str, change: NamedChange, owner: str, pattern: re.Pattern[str]) 
 
 
 def _tracker(url: str, change: NamedChange) -> str:
-    """`url` may be percent-encoded. If it has other secrets than passkeys, all of it is secret."""
+    """Return a tracker's URL, which may be percent-encoded, with `change` applied to its passkeys.
+
+    If the URL also has other secrets than passkeys, the whole URL counts as one secret.
+    """
     name = "passkey of a tracker"
     if is_encrypted(url) or _wraps_secret(_PASSKEY.sub(r"\1***", url)):
         return change(name, url)
@@ -181,6 +211,7 @@ def map_secrets(spec: TaskSpec, change: Change) -> TaskSpec:
 
 
 def _secrets_of(spec: TaskSpec) -> list[tuple[str, str]]:
+    """Return the name and the text of each secret in the spec."""
     found: list[tuple[str, str]] = []
 
     def collect(name: str, secret: str) -> str:
@@ -209,7 +240,7 @@ def display_option(option: str, value: str) -> str:
 
 
 def restore_headers(headers: Sequence[str], known: Sequence[str]) -> list[str]:
-    """Return the headers with each redacted one replaced by the known header that it stands for."""
+    """Return the headers with each redacted one (`Cookie: ***`) replaced by its original from `known`."""
     originals: dict[str, list[str]] = {}
     for header in known:
         originals.setdefault(display_option("header", header), []).append(header)
@@ -235,8 +266,10 @@ def redact_message(text: str) -> str:
 
 
 def is_trusted(url: str, given: Sequence[str]) -> bool:
-    """Return whether `url` may receive the secrets that were given for the URLs `given`: it is one of them, or leads to the
-    same server (scheme, host and port; HTTPS may replace HTTP)."""
+    """Return whether `url` may receive the secrets that the user has entered for the links in `given`.
+
+    It may if it is one of these links, or has the same scheme, host and port as one of them. HTTPS may replace HTTP.
+    """
     if url in given:
         return True
     target = split(url)
@@ -249,8 +282,10 @@ def is_trusted(url: str, given: Sequence[str]) -> bool:
 
 
 def with_links(spec: TaskSpec, urls: Sequence[str], *, drops_secrets: bool = False) -> TaskSpec:
-    """Return the spec with other links. If one of them leads to a server for which the secrets were not given, the spec loses
-    its secrets, as a browser's request does after a redirect. With `drops_secrets`, it loses them in any case."""
+    """Return the spec with other links, and without its secret headers and logins if a link leads to a new server.
+
+    A browser does the same after a redirect. With `drops_secrets`, the secrets are removed in any case.
+    """
     if not drops_secrets and all(is_trusted(url, spec.urls) for url in urls):
         return msgspec.structs.replace(spec, urls=tuple(urls))
     headers, options = public_headers(spec.headers), public_options(spec.options)
@@ -258,7 +293,7 @@ def with_links(spec: TaskSpec, urls: Sequence[str], *, drops_secrets: bool = Fal
 
 
 def has_server_secrets(spec: TaskSpec) -> bool:
-    """Return whether the headers or options have a secret for the server of the links. That of a proxy doesn't count."""
+    """Return whether the headers or options hold a secret for the download server. A proxy's password doesn't count."""
     return with_links(spec, spec.urls, drops_secrets=True) != spec
 
 
@@ -268,17 +303,21 @@ def secrets_in_link(url: str) -> tuple[str, ...]:
 
 
 def without_login(url: str) -> str:
+    """Return the link without its `user:password@`."""
     return _LOGIN.sub(r"\1", url)
 
 
 def with_login(url: str, login: str) -> str:
-    """Return the link with this `user:password` in place of its own."""
+    """Return the link with `login` (`user:password`) in place of the login that it may already have."""
     return _LOGIN.sub(r"\1", url).replace("//", f"//{login}@", 1)
 
 
 def with_trusted_hosts(spec: TaskSpec, hosts: Sequence[str], login: TaskSpec) -> TaskSpec:
-    """Return the spec with these trusted hosts, and with the options and headers of `login` in place of all secrets that such
-    hosts get. Raises like `check_inherited`."""
+    """Return the spec with a list of further hosts that get its login, and with that login replaced.
+
+    The secret headers and options of `spec` are dropped, so that the new hosts don't get them. Those of `login` take their
+    place. Raises `InvalidInput` like `check_inherited`.
+    """
     trusted = {TRUSTED_HOSTS: ",".join(hosts)}
     new = msgspec.structs.replace(
         spec,
@@ -286,15 +325,17 @@ def with_trusted_hosts(spec: TaskSpec, hosts: Sequence[str], login: TaskSpec) ->
         headers=public_headers(spec.headers) + login.headers,
         options=public_options(spec.options) | login.options | trusted,
     )
-    if not (spec.document and spec.document.has_secrets):  # the logins in a document can't be replaced
+    # The logins inside a torrent or Metalink can't be replaced. For those, new hosts must count as a change of the route.
+    if not (spec.document and spec.document.has_secrets):
         spec = msgspec.structs.replace(spec, options=spec.options | trusted)
-    check_inherited(new, spec, login)  # the tokens in links stay, and a header may change their route
+    # The tokens in the links are kept, and a new header such as `Host` could send them elsewhere.
+    check_inherited(new, spec, login)
     options = {name: value for name, value in new.options.items() if hosts or name != TRUSTED_HOSTS}
     return msgspec.structs.replace(new, options=options)
 
 
 def public_headers(headers: Sequence[str]) -> tuple[str, ...]:
-    """Return the headers as any server may get them."""
+    """Return the headers that are safe to send to any server: secret ones are dropped, and a referer is shortened."""
     public = []
     for header in headers:
         name, _, value = header.partition(":")
@@ -306,7 +347,10 @@ def public_headers(headers: Sequence[str]) -> tuple[str, ...]:
 
 
 def public_options(options: Mapping[str, str]) -> dict[str, str]:
-    """Return the options as they apply to any server. Proxies and trackers keep their own secrets."""
+    """Return the aria2 options without the logins and secret headers that are meant for the download server.
+
+    The secrets of proxies and trackers stay, because they go only to that proxy or tracker.
+    """
     public = {key: value for key, value in options.items() if key not in LOGIN_OPTIONS and key != "header"}
     if "header" in options and (headers := public_headers(options["header"].split("\n"))):
         public["header"] = "\n".join(headers)
@@ -316,15 +360,23 @@ def public_options(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def public_link(url: str) -> str:
-    """Return the link as a referer for any server: without login, query and fragment if it has secrets. Servers that check
-    the referer need only the site."""
+    """Return the link in a form that is safe as a referer: if it has secrets, without login, query and fragment.
+
+    Servers that check the referer need only the site.
+    """
     return _LOGIN.sub(r"\1", _split_at_fields(url)[0]) if secret_fields(TaskSpec(urls=(url,))) else url
 
 
 def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
-    """Raise `InvalidInput` if `new` has secrets of `old` that others could read there: somebody else may have entered them.
+    """Raise `InvalidInput` if an edit would send a task's existing secrets by another route, such as a new proxy.
 
-    `entered`: the links, headers and options that the request itself contains. All three are decrypted.
+    Somebody else may have entered these secrets, and the author of the edit could read them on the new route. All three specs
+    must be decrypted.
+
+    Args:
+        new: The spec after the edit.
+        old: The spec before the edit.
+        entered: The links, headers and options in the request itself. Their secrets may take any route.
     """
     if has_same_route(old, new):
         return
@@ -341,11 +393,12 @@ def added_secrets(old: TaskSpec, new: TaskSpec) -> set[str]:
 
 
 def has_same_route(old: TaskSpec, new: TaskSpec) -> bool:
-    """Return whether the requests of both pass the same machines."""
+    """Return whether the requests of both specs pass the same machines, such as proxies."""
     return _route_of(old) == _route_of(new)
 
 
 def _route_of(spec: TaskSpec) -> tuple[dict[str, str], list[str]]:
+    """Return the spec's `ROUTE_OPTIONS` and `ROUTE_HEADERS`, in a form that can be compared."""
     headers = (*spec.headers, spec.options.get("header", ""))
     return (
         {key: value for key, value in spec.options.items() if key in ROUTE_OPTIONS},

@@ -1,4 +1,4 @@
-"""Break sentences into lines for a terminal, which would break them in the middle of a word."""
+"""Wrap text between its words. Left to itself, a terminal would break lines in the middle of a word."""
 
 import os
 import re
@@ -14,6 +14,7 @@ _UNBREAKABLE = re.compile(
         | \S+""",
     re.VERBOSE,
 )
+"""Matches a piece of text that must stay on one line: a word, a command or the location of a file."""
 
 
 def line_starts(text: str, width: int) -> list[int]:

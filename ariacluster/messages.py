@@ -1,11 +1,15 @@
 """Messages for users, as codes with values: `failure.not_found`, or `unavailable.draining {"node":"nas"}`.
 
-Nodes store and send them in this form, so that each program shows them in its user's language. The texts are in
+Nodes store and send messages in this form, so that each program shows them in its user's language. The texts are in
 `lang/en.json` and its translations. A string in any other form is plain text, and is shown as it is.
 
-Placeholders in texts: `{name}` is a string, a number or a list of names; `{name:size}` a size with its unit;
-`{name:state}` the state of a task, or several; `{name:text}` another message; `{name:clause}` another message without its
-final period; `{name:clauses}` and `{name:phrases}` a list of them, separated by semicolons or commas.
+The texts can have these placeholders:
+
+- `{name}` is a string, a number or a list of names.
+- `{name:size}` is a size with its unit.
+- `{name:state}` is the state of a task, or a list of states.
+- `{name:text}` is another message, and `{name:clause}` is another message without its final period.
+- `{name:clauses}` and `{name:phrases}` are lists of messages, separated by semicolons and by commas respectively.
 """
 
 import re
@@ -20,16 +24,22 @@ import msgspec
 FOLDER = Path(__file__).parent / "lang"
 
 LANGUAGE_COOKIE = "ariacluster_language"
-"""The web app's settings page sets it when the user chooses a language."""
+"""The name of the cookie with the language that the user has chosen on the web app's settings page."""
 
 ENGLISH = "en"
 
 Values = dict[str, Any]
-"""The values of a message. In the API, a message among them is an object with `code` and `values`."""
+"""The values for the placeholders of a message. In the API, a nested message is an object with `code` and `values`."""
 
 _PLACEHOLDER = re.compile(r"\{(\w+)(?::(\w+))?\}")
 _MESSAGE_KINDS = ("text", "clause", "clauses", "phrases")
+"""The kinds of placeholders whose values are messages themselves."""
 _MESSAGE = re.compile(r"([a-z_]+(?:\.[a-z0-9_]+)+)(?: (\{.*\}))?", re.DOTALL)
+"""Matches a message. The groups are its code and, if it has any, its values as JSON."""
+
+
+_SETTING_LABEL_PREFIX = "set."
+"""The start of the codes for the labels of cluster settings, such as `set.speed_limit`."""
 
 
 @cache
@@ -40,11 +50,15 @@ def texts(language: str = ENGLISH) -> dict[str, str]:
 
 @cache
 def languages() -> tuple[str, ...]:
+    """Return the codes of all languages that have a translation, such as `en`."""
     return tuple(sorted(path.stem for path in FOLDER.glob("*.json")))
 
 
 def choose_language(chosen: str, accepted: str) -> str:
-    """Return the code of `chosen` if there is such a language, else the best match of an `Accept-Language` header."""
+    """Return the language to use: `chosen` if it has a translation, else the best match in `accepted`.
+
+    `accepted` is the value of an `Accept-Language` header. The fallback is English.
+    """
     if chosen in languages():
         return chosen
     for language_range in sorted(accepted.lower().split(","), key=lambda part: -_quality(part)):
@@ -55,6 +69,7 @@ def choose_language(chosen: str, accepted: str) -> str:
 
 
 def _quality(language_range: str) -> float:
+    """Return the weight of one item of `Accept-Language`: 0.8 for `de;q=0.8`, and 1 if it has none."""
     _, _, text = language_range.partition(";q=")
     try:
         return float(text) if text else 1.0
@@ -63,14 +78,17 @@ def _quality(language_range: str) -> float:
 
 
 def message(code: str, /, **values: Any) -> str:
-    """Return a message. Values are strings, numbers, and lists of strings; strings may be messages. Anything else, such
-    as a path or an exception, is converted to a string."""
+    """Encode a code and its values as one string, such as `unavailable.draining {"node":"nas"}`.
+
+    Values are strings, numbers, and lists of strings; strings may be messages themselves. Anything else, such as a path or an
+    exception, is converted to a string.
+    """
     encodable = {name: _encodable(value) for name, value in values.items()}
     return f"{code} {msgspec.json.encode(encodable).decode()}" if values else code
 
 
 def parse(text: str) -> tuple[str, dict[str, Any]] | None:
-    """Return code and values, or None if the text is not a message that this version knows."""
+    """Return the code and values of a message, or None if the text is not a message that this version knows."""
     found = _MESSAGE.fullmatch(text)
     if found is None or found[1] not in texts():
         return None
@@ -82,7 +100,10 @@ def parse(text: str) -> tuple[str, dict[str, Any]] | None:
 
 
 def split(text: str) -> tuple[str, Values]:
-    """Return code and values as the API shows them; both are empty for plain text."""
+    """Return the code and values of a message in the API's form, with nested messages as objects.
+
+    Both are empty for plain text.
+    """
     code, values = parse(text) or ("", {})
     for name, kind in _PLACEHOLDER.findall(texts().get(code, "")):
         if kind in _MESSAGE_KINDS and (value := values.get(name)):
@@ -91,7 +112,10 @@ def split(text: str) -> tuple[str, Values]:
 
 
 def message_or_text(code: str, values: Values, text: str) -> str:
-    """Undo `split`. Return the English `text` if the code is unknown, as those of a newer node can be."""
+    """Build a message from the API's code and values, or return the English `text` if the code is unknown.
+
+    A newer node can send codes that this version doesn't know.
+    """
     return message(code, **values) if code in texts() else text
 
 
@@ -102,7 +126,7 @@ def text_fields(name: str, text: str) -> dict[str, Any]:
 
 
 def to_text(text: str, language: str = ENGLISH) -> str:
-    """Return the message as a sentence; any other text as it is."""
+    """Return a message as a sentence in the given language. Any other text is returned as it is."""
     parsed = parse(text)
     return fill(parsed[0], parsed[1], language) if parsed else text
 
@@ -110,8 +134,8 @@ def to_text(text: str, language: str = ENGLISH) -> str:
 def fill(code: str, values: Mapping[str, Any], language: str = ENGLISH) -> str:
     """Return the text of a code with each placeholder replaced by its value."""
     known = texts(language)
-    one = f"{code}.one"
-    template = known[one if values.get("n") == 1 and one in known else code]
+    singular = f"{code}.one"
+    template = known[singular if values.get("n") == 1 and singular in known else code]
 
     def replace(found: re.Match[str]) -> str:
         return _show(values.get(found[1], "…"), found[2] or "", language)
@@ -120,7 +144,7 @@ def fill(code: str, values: Mapping[str, Any], language: str = ENGLISH) -> str:
 
 
 def shorten(text: str, limit: int) -> str:
-    """Return a text of at most `limit` characters. A message that is longer loses its values."""
+    """Cut plain text to `limit` characters. A message that is too long is reduced to its code, so that it stays valid."""
     if len(text) <= limit:
         return text
     found = _MESSAGE.fullmatch(text)
@@ -134,20 +158,23 @@ def _encodable(value: object) -> object:
 
 
 def _as_object(value: Any) -> Any:
+    """Return a nested message as an object with `code` and `values`. Any other value is returned as it is."""
     code, values = split(str(value))
     return {"code": code, "values": values} if code else value
 
 
 def _nested_text(value: Any, language: str) -> str:
+    """Return the sentence for a value that is a message itself, either as a string or as the API's object."""
     match value:
         case {"code": str(code), "values": dict(values)} if code in texts():
-            with suppress(RecursionError):  # another node may have nested them without end
+            with suppress(RecursionError):  # Another node may send messages that are nested too deeply.
                 return fill(code, values, language)
             return "…"
     return to_text(str(value), language)
 
 
 def _show(value: Any, kind: str, language: str) -> str:
+    """Return the text for one placeholder. `kind` is the part after its colon, such as `size` in `{free:size}`."""
     known = texts(language)
     match kind:
         case "size":
@@ -155,29 +182,37 @@ def _show(value: Any, kind: str, language: str) -> str:
         case "text":
             return _nested_text(value, language)
         case "state":
-            states = [
-                known.get(f"task_state.{one}", str(one)) for one in (value if isinstance(value, list) else [value])
-            ]
+            states = [known.get(f"task_state.{state}", str(state)) for state in _as_list(value)]
             return _list(states, known["language.or"])
         case "clause":
             return _nested_text(value, language).rstrip(". ")
         case "clauses" | "phrases":
-            parts = value if isinstance(value, list) else [value]
-            return ("; " if kind == "clauses" else ", ").join(_clause(part, language) for part in parts)
+            separator = "; " if kind == "clauses" else ", "
+            return separator.join(_clause(part, language) for part in _as_list(value))
     if type(value) is int:
         return f"{value:,}".replace(",", known["language.thousands"])
     return _list(value, known["language.and"]) if isinstance(value, list | tuple) else str(value)
 
 
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
 def _clause(part: Any, language: str) -> str:
-    """Return a part of a list. The bare label of a setting stands for a change whose value isn't shown."""
-    code = part.get("code") if isinstance(part, dict) else part
-    if str(code).startswith("set."):
+    """Return the text for one item in a list of messages, without a final period."""
+    if _is_setting_label(part):
+        # If the history has no value for a changed setting, such as a secret one, it lists only the setting's label.
+        # The reader then gets a whole clause: "“LABEL” has a new value".
         return fill("event.setting_new", {"label": part}, language)
     return _nested_text(part, language).rstrip(". ")
 
 
+def _is_setting_label(part: Any) -> bool:
+    code = part.get("code") if isinstance(part, dict) else part
+    return str(code).startswith(_SETTING_LABEL_PREFIX)
+
+
 def _list(names: Sequence[Any], last: str) -> str:
-    """Return `a, b and c`."""
+    """Join names as in `a, b and c`. `last` is the word before the last name."""
     *others, end = [str(name) for name in names] or [""]
     return f"{', '.join(others)} {last} {end}" if others else end

@@ -1,4 +1,7 @@
-"""Settings of one node. Flags override environment variables (`ARIACLUSTER_*`), the TOML file and the defaults."""
+"""The settings of one node, and how they are loaded.
+
+From highest to lowest priority, they come from flags, environment variables (`ARIACLUSTER_*`), the TOML file and defaults.
+"""
 
 import difflib
 import ipaddress
@@ -23,9 +26,10 @@ from ariacluster.protocol.lock import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
-"""0 means automatic."""
+"""A TCP port in the settings, where 0 lets the node choose."""
 
 ENVIRONMENT = "ARIACLUSTER_"
+"""The prefix of the environment variables that hold settings."""
 TYPE_NAMES = {
     "int": "a whole number",
     "float": "a number",
@@ -34,13 +38,13 @@ TYPE_NAMES = {
     "array": "a list",
     "object": "a table",
 }
-"""Names of msgspec's types in error messages."""
+"""Plain words for the type names in msgspec's error messages."""
 
 TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
-"""This environment variable says that the node runs only for the length of one command."""
+"""The name of the environment variable that tells a node that it runs only for the length of one command."""
 
 NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG", "TEMPORARY_NODE"})
-"""`ARIACLUSTER_*` variables that are read elsewhere."""
+"""The `ARIACLUSTER_*` variables that have another purpose, and so must not be refused as unknown settings."""
 
 FORMER_NAMES = {"witness": "drained"}
 """Names of settings that existing installations may still use, with their present names."""
@@ -51,15 +55,22 @@ PATHS = ("dir", "data", "aria2c", "ca_certificate", "tls_cert", "tls_key", "pass
 DEFAULT_DIR = "~/Downloads/aria-cluster"
 
 SECRET_CHARS = {"password": MIN_PASSWORD_CHARS, "join_secret": 32}
-"""The secrets that may come from a file, with their minimum lengths. They have no flag, which every user could read."""
+"""The minimum length of each secret setting that can also be read from a file.
+
+These settings have no flag, because every user of a machine can read the command lines of its processes.
+"""
 
 
 def describe(sentence: str) -> msgspec.Meta:
+    """Return the annotation that gives a setting its description."""
     return msgspec.Meta(description=sentence)
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One field per setting. Its description is the help text of the flag and the comment in `config/node.toml`."""
+    """The settings of one node.
+
+    The description of each field is the help text of its flag, and its comment in `config/node.toml`.
+    """
 
     name: Annotated[str, describe("Name of this node. Default: the host name.")] = ""
     cluster: Annotated[str, describe("Name of the cluster to join or create.")] = "default"
@@ -188,6 +199,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def consensus_port(self) -> int:
+        """The port on which nodes talk to each other: `peer_port`, or else the port after that of the API."""
         return self.peer_port or self.port + 1
 
     @property
@@ -197,45 +209,56 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def only_joins(self) -> bool:
-        """Whether this node never creates a cluster. With a join secret but no password, that would be open by mistake."""
+        """Whether this node only joins existing clusters, and never creates one.
+
+        That includes a node with a join secret but no password: a cluster that it created would be unlocked by mistake.
+        """
         return bool(self.join or (self.join_secret and not self.password))
 
     @property
     def data_folder(self) -> Path:
+        """The absolute path of the folder with this node's state."""
         return Path(self.data or platformdirs.user_data_dir("ariacluster")).expanduser().absolute()
 
     @property
     def ui_folder(self) -> Path:
+        """The folder in which the web app stores its own data."""
         return self.data_folder / "ui"
 
     @property
     def aria2c_path(self) -> Path | None:
+        """The aria2c program that the user has chosen, or None if the node should look for one."""
         return Path(self.aria2c).expanduser() if self.aria2c else None
 
     @property
     def ca_file(self) -> Path | None:
+        """The absolute path of the file with further CA certificates, or None if there is none."""
         return Path(self.ca_certificate).expanduser().absolute() if self.ca_certificate else None
 
     @property
     def tls_files(self) -> tuple[Path, Path] | None:
-        """Certificate and key for HTTPS. Symbolic links stay, because certbot renews a certificate by changing them."""
+        """The paths of the certificate and the key for HTTPS, or None without HTTPS.
+
+        Symbolic links are not resolved, because certbot renews a certificate by changing them.
+        """
         if not self.tls_cert:
             return None
         return Path(self.tls_cert).expanduser().absolute(), Path(self.tls_key).expanduser().absolute()
 
     @property
     def download_folder(self) -> Path:
+        """The absolute path of the folder for downloads."""
         return Path(self.dir or DEFAULT_DIR).expanduser().absolute()
 
     @property
     def hf_cache_folder(self) -> Path | None:
-        """The cache of Hugging Face in which this node links its models; None if it doesn't."""
+        """The Hugging Face cache into which this node links its models, or None if that is turned off."""
         if self.hf_cache in ("", "off"):
             return None
         return usual_hf_cache() if self.hf_cache == "on" else Path(os.path.abspath(os.path.expanduser(self.hf_cache)))
 
     def for_other_programs(self) -> "Settings":
-        """Return the settings without secrets, and with folders that are right for any user and working folder."""
+        """Return a copy of the settings that other programs may read: without secrets, and with absolute folders."""
         return msgspec.structs.replace(
             self,
             rpc_secret="",
@@ -254,10 +277,18 @@ SETTINGS_FILE = "the settings file"
 
 
 class Given(NamedTuple):
-    """A value, and where it was set, to be used in an error message."""
+    """The value of a setting, together with the place where the user has set it."""
 
     value: Any
     source: str
+    """The place in words for an error message, such as `the environment variable ARIACLUSTER_PORT`."""
+
+
+class _Mistake(NamedTuple):
+    """An invalid setting, and a sentence that tells the user how to correct it."""
+
+    setting: str
+    reason: str
 
 
 FIELDS = {field.name: field for field in msgspec.structs.fields(Settings)}
@@ -274,8 +305,11 @@ def help_text(name: str) -> str:
     text, default = description(name), getattr(Settings(), name)
     if "Default" in text or default in ("", [], {}, False):
         return text
-    shown = "yes" if default is True else f"{default:g}" if isinstance(default, float) else default
-    return f"{text} Default: {shown}."
+    if default is True:
+        return f"{text} Default: yes."
+    if isinstance(default, float):
+        return f"{text} Default: {default:g}."
+    return f"{text} Default: {default}."
 
 
 def user_file(environment: Mapping[str, str] = os.environ) -> Path:
@@ -285,23 +319,31 @@ def user_file(environment: Mapping[str, str] = os.environ) -> Path:
 
 
 def usual_hf_cache(environment: Mapping[str, str] = os.environ) -> Path:
-    """Return the cache that `hf` uses (huggingface.co/docs/huggingface_hub/package_reference/environment_variables)."""
+    """Return the cache folder that Hugging Face's own programs use in this environment.
+
+    See huggingface.co/docs/huggingface_hub/package_reference/environment_variables.
+    """
     home = environment.get("HF_HOME") or f"{environment.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
     cache = environment.get("HF_HUB_CACHE") or environment.get("HUGGINGFACE_HUB_CACHE") or f"{home}/hub"
     return Path(os.path.abspath(os.path.expandvars(os.path.expanduser(cache))))
 
 
 def default_file(environment: Mapping[str, str]) -> Path | None:
-    """Return the file that `ARIACLUSTER_CONFIG` names (empty: none), or else the user's if it exists."""
+    """Return the settings file to read if no flag names one, or None if there is none.
+
+    `ARIACLUSTER_CONFIG` names the file, and an empty value means no file. Without that variable, the user's own file is read if
+    it exists.
+    """
     if (named := environment.get(f"{ENVIRONMENT}CONFIG")) is not None:
         return Path(named) if named else None
-    return file if os.path.lexists(file := user_file(environment)) else None
+    file = user_file(environment)
+    return file if os.path.lexists(file) else None
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, file: Path | None = None) -> Settings:
-    """Merge all sources. Flags that are None or empty are ignored.
+    """Return the checked settings from the flags, the environment and the file. Flags that are None or empty are ignored.
 
-    `ConfigError` names the setting, where it was set, and what to do.
+    Raises a `ConfigError` that names the setting, where it was set, and what to do.
     """
     given = _read_environment(environment)
     given |= {key: Given(value, COMMAND_LINE) for key, value in flags.items() if value not in (None, (), [], {})}
@@ -312,7 +354,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, 
     settings = _convert({key: value for key, (value, _) in given.items()}, COMMAND_LINE)
     if error := _find_error(settings, file or user_file(environment)):
         key, reason = error
-        # A wrong default port for Raft follows from the API port.
+        # If the user hasn't set the invalid value, it follows from another setting: `peer_port` from `port`, for example.
         source = next((given[name].source for name in (key, "port", "data") if name in given), "the defaults")
         raise _invalid(key, source, reason)
     return msgspec.structs.replace(settings, join=[join_address(address) for address in settings.join])
@@ -327,7 +369,10 @@ def _check_paths(given: Mapping[str, Given]) -> None:
 
 
 def _read_secrets(given: Mapping[str, Given]) -> dict[str, Given]:
-    """Return the secrets that are given directly or as files. A file wins, and must not be empty."""
+    """Return the password and the join secret, each given directly or in a file. The file has priority.
+
+    Raises `ConfigError` if a file can't be read, or if a secret is too short.
+    """
     found = {key: given[key] for key in SECRET_CHARS if key in given and given[key].value}
     for key, least in SECRET_CHARS.items():
         if (file := given.get(f"{key}_file")) and file.value:
@@ -342,63 +387,73 @@ def _read_secrets(given: Mapping[str, Given]) -> dict[str, Given]:
     return found
 
 
-def _find_error(settings: Settings, file: Path) -> tuple[str, str] | None:
-    """Check what the types don't. Return the first invalid setting and the reason."""
+def _find_error(settings: Settings, file: Path) -> _Mistake | None:
+    """Return the first mistake in the settings that the type checks can't find, or None if all are valid."""
     if settings.consensus_port > 65535:
-        return "peer_port", "The port between the nodes (peer_port, or port + 1) must be between 1 and 65535."
+        return _Mistake("peer_port", "The port between the nodes (peer_port, or port + 1) must be between 1 and 65535.")
     if settings.consensus_port == (settings.port or DEFAULT_PORT):
-        return "peer_port", "The API needs another port than the one between the nodes. Change port or peer_port."
+        return _Mistake(
+            "peer_port", "The API needs another port than the one between the nodes. Change port or peer_port."
+        )
     if not re.fullmatch(r"[\w.-]{1,63}", settings.cluster):
-        return "cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores."
+        return _Mistake("cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores.")
     if reason := _unsafe_download_folder(settings, file):
-        return "dir", reason
+        return _Mistake("dir", reason)
     if settings.hf_cache not in ("", "on", "off") and not os.path.isabs(os.path.expanduser(settings.hf_cache)):
-        return "hf_cache", "Use on, off, or a full path that starts with / or ~/."
+        return _Mistake("hf_cache", "Use on, off, or a full path that starts with / or ~/.")
     if (cache := settings.hf_cache_folder) and cache.resolve().is_relative_to(settings.download_folder.resolve()):
-        return "hf_cache", f"A download could write any model into {cache}. Choose a place outside the download folder."
+        return _Mistake(
+            "hf_cache", f"A download could write any model into {cache}. Choose a place outside the download folder."
+        )
     if settings.only_joins and not (settings.join or settings.mdns):
-        return "join_secret", "Add a password to create a locked cluster, or --join to find one."
+        return _Mistake("join_secret", "Add a password to create a locked cluster, or --join to find one.")
     if len(settings.name) > 63 or not settings.name.isprintable():
-        return "name", "Use at most 63 printable characters."
+        return _Mistake("name", "Use at most 63 printable characters.")
     if settings.proxy and not is_proxy(settings.proxy):
-        return "proxy", f"Use {to_text(PROXY.expected)}."
+        return _Mistake("proxy", f"Use {to_text(PROXY.expected)}.")
     for key in ("tls_cert", "tls_key", "tls_port"):
         if getattr(settings, key) and not (settings.tls_cert and settings.tls_key):
-            return key, "HTTPS needs a certificate and its key. Set both tls_cert and tls_key."
+            return _Mistake(key, "HTTPS needs a certificate and its key. Set both tls_cert and tls_key.")
     if settings.ca_certificate and not Path(settings.ca_certificate).expanduser().is_file():
-        return "ca_certificate", f"The file {settings.ca_certificate} does not exist."
+        return _Mistake("ca_certificate", f"The file {settings.ca_certificate} does not exist.")
     try:
         for address in settings.join:
             join_address(address)
     except ConfigError as error:
-        return "join", error.detail
+        return _Mistake("join", error.detail)
     try:
         if settings.password:
             check_new_password(settings.password)
     except InvalidInput as error:
-        return "password", error.detail
+        return _Mistake("password", error.detail)
     try:
         Admission(settings.allow_network)
     except InvalidInput as error:
-        return "allow_network", error.detail
+        return _Mistake("allow_network", error.detail)
     return None
 
 
 def _unsafe_download_folder(settings: Settings, file: Path) -> str:
-    """Return why downloads must not be written to the folder, or empty. Anybody on the network chooses their names."""
+    """Return why the download folder is unsafe, or an empty string if it is safe.
+
+    Anybody on the network can choose the name of a download, so the folder must not contain files that matter.
+    """
     folder = settings.download_folder.resolve()
     if Path.home().resolve().is_relative_to(folder):
         return f"{folder} contains your own files, which a download could replace. Use a folder for downloads alone."
     if settings.data_folder.resolve().is_relative_to(folder):
         return f"{folder} contains the data folder of this node. Use a folder for downloads alone."
-    if file.resolve().is_relative_to(folder):  # even if it doesn't exist yet: it can name a command to run
+    # This applies even if the settings file doesn't exist yet, because it can name a command that the node runs.
+    if file.resolve().is_relative_to(folder):
         return f"A download could write the settings file {file}. Use a folder for downloads alone."
     return ""
 
 
 def join_address(text: str) -> str:
-    """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none. IPv6 needs brackets.
-    An invitation's `/CODE` stays at the end."""
+    """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none.
+
+    An IPv6 address needs brackets. An invitation's `/CODE` stays at the end. Raises `ConfigError`.
+    """
     text, code = re.split(r"(?<!/)(?=/\w{4,}\Z)|\Z", text, maxsplit=1)
     host, separator, port = text.rpartition(":")
     if not separator or text.endswith("]"):
@@ -434,7 +489,10 @@ def _is_host(host: str) -> bool:
 
 
 def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
-    """Return the settings in a TOML file, except those `overridden`, which may be invalid. Raises `ConfigError`."""
+    """Return the settings in a TOML file. Raises `ConfigError`.
+
+    The settings named in `overridden` are left out without being checked, so a flag can make up for a mistake in the file.
+    """
     source = f"{SETTINGS_FILE} {file}"
     try:
         values = tomllib.loads(file.read_text())
@@ -450,11 +508,13 @@ def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
 
 
 def update_file(file: Path, values: Mapping[str, Any]) -> None:
-    """Set values in a TOML file, and keep its comments and other settings. Only its owner can read it afterwards, because
-    settings may be secret."""
-    import tomlkit  # a node never needs it
+    """Set values in a TOML file, and keep its comments and other settings.
 
-    file = file.resolve()  # it may be a link into a repository of dotfiles
+    Afterwards only the file's owner can read it, because settings may be secret.
+    """
+    import tomlkit  # It is imported here, because a running node never writes its settings.
+
+    file = file.resolve()  # The file may be a symbolic link into a repository of dotfiles, and must stay one.
     document = tomlkit.parse(file.read_text() if file.exists() else "# `ariacluster up --help` lists all settings.\n")
     for key, value in values.items():
         if isinstance(value, dict):
@@ -472,6 +532,7 @@ def update_file(file: Path, values: Mapping[str, Any]) -> None:
 
 
 def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
+    """Return the settings in the `ARIACLUSTER_*` variables. Raises `ConfigError` for an unknown name or a wrong type."""
     given: dict[str, Given] = {}
     for variable, text in environment.items():
         name = variable.removeprefix(ENVIRONMENT)
@@ -488,7 +549,10 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
 
 
 def with_present_names(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings without `FORMER_NAMES`. If a setting is given under both names, the present one counts."""
+    """Return the settings with former names, such as `witness`, replaced by the present ones.
+
+    If a setting is given under both names, the value under the present name is used.
+    """
     former = {FORMER_NAMES[key]: value for key, value in values.items() if key in FORMER_NAMES}
     return former | {key: value for key, value in values.items() if key not in FORMER_NAMES}
 
@@ -515,6 +579,7 @@ def parse_tags(items: Iterable[str], source: str = COMMAND_LINE) -> dict[str, st
 
 
 def _convert(values: Mapping[str, Any], source: str) -> Settings:
+    """Build `Settings` from raw values. Raises `ConfigError` with `source` in its text if a value has the wrong type."""
     try:
         return msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:

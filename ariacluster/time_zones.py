@@ -4,21 +4,20 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
-from ariacluster.domain.task import (
-    LATEST_MS,
-)
+from ariacluster.domain.task import LATEST_MS
 
 
 def local_time(ms: int, zone: str) -> datetime:
-    """Convert ms since the epoch to the time in a zone; in this machine's own if `zone` is empty or unknown here."""
+    """Convert ms since the epoch to the time in a zone. An empty or unknown `zone` means the zone of this machine."""
     return to_datetime(ms).astimezone(find_zone(zone))
 
 
 @lru_cache(maxsize=8)
 def find_zone(name: str) -> ZoneInfo | None:
+    """Return the time zone with a name such as `Europe/Berlin`, or None if the name is empty or unknown."""
     try:
         return ZoneInfo(name) if name else None
-    except (KeyError, ValueError, OSError, RecursionError):  # it imports a package for each dot in the name
+    except (KeyError, ValueError, OSError, RecursionError):  # `ZoneInfo` recurses for each dot in the name.
         return None
 
 
@@ -29,13 +28,18 @@ def week_minute(ms: int, zone: str = "") -> int:
 
 
 def minutes_later(ms: int, zone: str, minutes: int) -> int:
-    """Return when the clocks of a zone have advanced by so many whole minutes, also if daylight saving time begins or ends."""
+    """Return the time, in ms since the epoch, at which the clocks of a zone show `minutes` more than at `ms`.
+
+    Seconds are dropped. If daylight saving time begins or ends in between, the real interval is an hour shorter or longer.
+    """
     local = local_time(ms, zone)
     later = local + timedelta(minutes=minutes)
     return round(later.replace(second=0, microsecond=0, tzinfo=find_zone(zone), fold=local.fold).timestamp() * 1000)
 
 
 def to_datetime(ms: int) -> datetime:
-    """Convert ms since the epoch, clamped to what `datetime` can represent: a node with a wrong clock may have written
-    any number."""
+    """Convert ms since the epoch to a UTC time.
+
+    The value is clamped to what `datetime` can represent, because a node with a wrong clock may have written any number.
+    """
     return datetime.fromtimestamp(min(max(ms, 0), LATEST_MS) / 1000, UTC)

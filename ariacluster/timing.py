@@ -19,7 +19,11 @@ class Backoff:
         self._next = first
 
     def next_delay(self, uptime: float = 0.0) -> float:
-        """Return the seconds to wait after a failure. It counts as the first one if `uptime` has reached `stable_after`."""
+        """Return the seconds to wait after a failure.
+
+        `uptime` is how many seconds things have worked before this failure. If it has reached `stable_after`, the delay starts
+        again at `first`.
+        """
         if uptime >= self._stable_after:
             self.reset()
         delay = self._next
@@ -27,5 +31,5 @@ class Backoff:
         return delay
 
     def reset(self) -> None:
-        """Forget all failures."""
+        """Start again with the shortest delay."""
         self._next = self._first

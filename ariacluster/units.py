@@ -1,6 +1,6 @@
 """Format and parse sizes, speeds, durations and times, the same in the CLI, the web app and the messages of nodes.
 
-Sizes are decimal (1 kB = 1000 B). `format_*` rounds to what matters; `exact_*` loses nothing, for values that users edit.
+Sizes are decimal (1 kB = 1000 B). `format_*` rounds for display; `exact_*` doesn't round, for values that users edit.
 """
 
 import re
@@ -34,7 +34,7 @@ def format_speed(per_second: float) -> str:
 
 
 def format_progress(done: int, total: int) -> str:
-    """Return `0.62/1.23 GB`, or only `done` if `total` is unknown (0)."""
+    """Return downloaded and total bytes as `0.62/1.23 GB`, or only the former if `total` is unknown (0)."""
     if total <= 0:
         return format_size(done) if done > 0 else ""
     value, unit = _scale(total)
@@ -49,7 +49,7 @@ def format_percent(percent: float) -> str:
 
 
 def format_time_left(seconds: float) -> str:
-    """Return `0:05`, `12:34`, `1:02 h` or `3 d`; at most seven characters."""
+    """Format a remaining time in at most seven characters: `0:05`, `12:34`, `1:02 h` or `3 d`."""
     whole = round(seconds)
     if whole < HOUR:
         return f"{whole // MINUTE}:{whole % MINUTE:02}"
@@ -59,7 +59,7 @@ def format_time_left(seconds: float) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """Return the two largest units: `8 s`, `3 min 5 s`, `2 h 5 min`, `4 d 3 h`. Anything above 0 is at least `1 s`."""
+    """Format a duration in its two largest units: `8 s`, `3 min 5 s`, `4 d 3 h`. Anything above 0 is at least `1 s`."""
     whole = max(round(seconds), int(seconds > 0))
     for (unit, length), (next_unit, next_length) in pairwise(DURATION_UNITS):
         if whole >= length:
@@ -71,7 +71,7 @@ def format_duration(seconds: float) -> str:
 def format_wait(seconds: float) -> str:
     """Return a duration for a sentence, in the largest unit of which there are at least two: `90 s`, `3 min`, `26 h`.
 
-    It seldom changes, unlike `format_duration`, so a text that contains it needn't be sent again every second.
+    The result seldom changes, unlike that of `format_duration`, so a text with it needn't be sent again every second.
     """
     whole = max(1, round(seconds))
     unit, length = next(((unit, length) for unit, length in DURATION_UNITS if whole >= 2 * length), ("s", 1))
@@ -79,7 +79,7 @@ def format_wait(seconds: float) -> str:
 
 
 def format_age(then: datetime, now: datetime) -> str:
-    """Return `3 min ago`. `just now` also covers a clock that is slightly ahead."""
+    """Format how long ago `then` was, as in `3 min ago`. A time in the future, from a fast clock, is `just now`."""
     seconds = int((now - then).total_seconds())
     if seconds < 2:
         return "just now"
@@ -88,10 +88,12 @@ def format_age(then: datetime, now: datetime) -> str:
 
 
 def format_count(number: int) -> str:
+    """Return a number with thousands separators: `12,345`."""
     return f"{number:,}"
 
 
 def plural(number: int, noun: str) -> str:
+    """Return a number with its English noun: `1 file`, `1,200 files`."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
@@ -115,10 +117,13 @@ def exact_duration(seconds: float) -> str:
 def parse_size(text: str) -> int | None:
     """Return the bytes of `5M`, `2 GB`, `500 kB/s` or `1.5GiB`; None if the text is not a size."""
     found = _SIZE.fullmatch(text.strip())
-    if found is None or (found[3] and not found[2]):
+    if found is None:
         return None
-    factor: float = (1024 if found[3] else 1000) ** _POWERS[found[2].lower()]
-    return round(float(found[1].replace(",", ".")) * factor)
+    number, prefix, binary_mark = found.groups()
+    if binary_mark and not prefix:  # `5iB` is not a size.
+        return None
+    factor: float = (1024 if binary_mark else 1000) ** _POWERS[prefix.lower()]
+    return round(float(number.replace(",", ".")) * factor)
 
 
 def parse_duration(text: str) -> float | None:
@@ -133,8 +138,11 @@ def parse_duration(text: str) -> float | None:
 
 
 def parse_time(text: str, now: datetime) -> datetime | None:
-    """Return the time meant by `2026-12-24 18:00` (local unless it has an offset), `18:00` (the next one) or `2h` (from now);
-    None if the text is not a time."""
+    """Parse a point in time and return it in UTC, or return None if the text is not a time.
+
+    `2026-12-24 18:00` is local time unless it has an offset. `18:00` is the next time that the clock shows this. `2h` counts
+    from `now`.
+    """
     try:
         if not text.isdigit() and (seconds := parse_duration(text)) is not None:
             return (now + timedelta(seconds=seconds)).astimezone(UTC)
@@ -148,6 +156,7 @@ def parse_time(text: str, now: datetime) -> datetime | None:
 
 
 def _scale(count: float) -> tuple[float, str]:
+    """Return a number of bytes as a value below 1000 and its unit: `(1.5, "MB")` for 1,500,000."""
     value = float(max(0.0, count))
     for unit in SIZE_UNITS:
         # 999.5 would round to four digits, so it takes the next unit.

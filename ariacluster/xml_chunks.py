@@ -1,12 +1,14 @@
-"""Parse untrusted XML in chunks. The parser collects all attributes of a tag before a handler can stop it, and they take thirty
-times the memory of their text."""
+"""Parse untrusted XML in chunks, so that a huge tag can't use up the memory.
+
+The parser collects all attributes of a tag before a handler can stop it, and they take thirty times the memory of their text.
+"""
 
 from xml.parsers import expat
 
 CHUNK_BYTES = 128 * 1024
 
 MAX_TAG_BYTES = 4 * CHUNK_BYTES
-"""Limit of a tag or declaration. Text and comments may be longer."""
+"""The maximum size of one XML tag or declaration. Text and comments may be longer."""
 
 
 def parse_in_chunks(parser: expat.XMLParserType, data: bytes) -> bool:
@@ -15,9 +17,13 @@ def parse_in_chunks(parser: expat.XMLParserType, data: bytes) -> bool:
     while start < len(data):
         stop, unfinished = start + CHUNK_BYTES, parser.CurrentByteIndex
         if start - unfinished > MAX_TAG_BYTES:
-            if not data.startswith(b"<!--", unfinished) or (end := data.find(b"-->", unfinished + 4) + 3) <= start:
+            if not data.startswith(b"<!--", unfinished):
                 return False
-            stop = end  # The parser would read the comment from its start again for each chunk.
+            comment_end = data.find(b"-->", unfinished + 4) + 3
+            if comment_end <= start:  # The comment is never closed.
+                return False
+            # Pass the rest of a long comment at once. The parser would read it from its start again for each chunk.
+            stop = comment_end
         parser.Parse(data[start:stop], False)
         start = stop
     parser.Parse(b"", True)
