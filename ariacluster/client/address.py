@@ -1,4 +1,7 @@
-"""The node to connect to (`--url`, else `$ARIACLUSTER_URL`, else the one on this machine), and the token for it."""
+"""Choose the node that a client connects to, and the token that it sends.
+
+The node is the one given by `--url`, else by `$ARIACLUSTER_URL`, else the one on this machine.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -15,10 +18,10 @@ LOCAL = f"http://127.0.0.1:{routes.DEFAULT_PORT}"
 
 
 MAX_TOKEN_CHARS = 256
-"""Tokens and sessions are far shorter."""
+"""The length at which a token is cut before it is sent. Valid tokens and sessions are far shorter."""
 
 CONNECT_TIMEOUT_S = 1.0
-"""Seconds to wait for an answer; on a LAN it takes milliseconds."""
+"""Seconds that `is_node` waits for an answer. On a LAN, a node answers within milliseconds."""
 
 
 def locate(url_option: str | None, environ: Mapping[str, str]) -> str:
@@ -32,19 +35,24 @@ def configured_token(environ: Mapping[str, str]) -> str:
 
 
 def bearer_header(token: str) -> dict[str, str]:
-    """Return the header for a token, or none if that is empty. Quoting changes no valid token, and keeps any other text
-    from breaking the request."""
+    """Return the `Authorization` header for a token, or no header if the token is empty.
+
+    The token is percent-encoded. That changes no valid token, and keeps any other text from breaking the request.
+    """
     return {"Authorization": f"Bearer {quote(token[:MAX_TOKEN_CHARS], errors='replace')}"} if token else {}
 
 
 def local_url() -> str:
-    """Return the URL of the node on this machine, or of the default port if none is known: it may be in a container."""
+    """Return the URL of the node on this machine.
+
+    If no node has registered, return the default port on loopback: a node in a container may listen there.
+    """
     nodes = local_nodes.running()
     return nodes[0].url if nodes else LOCAL
 
 
 def configured_url(url_option: str | None, environ: Mapping[str, str]) -> str | None:
-    """Return the URL given by option or environment, else None."""
+    """Return the URL given by `--url` or `$ARIACLUSTER_URL`, or None if neither is set."""
     if url_option is not None:
         return normalize(url_option, field="--url")
     if environ.get(URL_VARIABLE):

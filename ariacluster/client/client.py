@@ -72,26 +72,31 @@ from ariacluster.protocol.task_resources import (
 )
 
 DEADLINE_S = 10.0
-"""Seconds for one call, including retries."""
+"""The default time limit of one API call in seconds, including its retries."""
 
 MAX_IDS = 100
-"""Ids per request: 100 of 16 digits keep the request line under 2 kB."""
+"""The maximum number of task ids in one request. 100 ids of 16 digits keep the request line under 2 kB."""
 
 
 class TaskPage(NamedTuple):
-    """A page of the task list. `total`: number of all matching tasks; `next_page`: its link, if there is one."""
+    """One page of the task list."""
 
     tasks: list[TaskResource]
     total: int
+    """The number of matching tasks on all pages."""
     next_page: str | None
+    """The path and query of the next page, or None on the last page."""
 
 
 class FileInfo(NamedTuple):
-    """`length` in bytes. `etag` changes with the content. `modified`: ns since the epoch, 0 during the download."""
+    """The facts about a downloaded file that a HEAD request returns."""
 
     length: int
+    """The size in bytes."""
     etag: str
+    """A value that changes whenever the content changes."""
     modified: int = 0
+    """The modification time in ns since the epoch, or 0 while the file is still downloading."""
 
 
 class NodeClient:
@@ -112,12 +117,19 @@ class NodeClient:
         quota: RequestQuota = nullcontext,
         on_exposed_secret: Callable[[], None] | None = None,
     ) -> None:
-        """`client`: name shown in the history, e.g. `cli@laptop`. `token`: a token or session for a locked cluster.
+        """Prepare a client. Each request opens its own connection.
 
-        `as_owner`: a node of this user on this machine gets its owner token, so it needs no other, and may download new
-        tasks from this machine. Never for a program that takes links from others.
-
-        `on_exposed_secret` is called after a request has stored a cookie, login or token in an open cluster."""
+        Args:
+            url: The base URL of the node.
+            deadline: The seconds that one call may take, including retries.
+            client: The name under which the history shows this client's changes, such as `cli@laptop`.
+            token: A token or session for a locked cluster.
+            as_owner: Whether to send the owner token to a node of this user on this machine. The client then needs no other
+                token, and its new tasks may download from this machine. Never set this in a program that takes links from other
+                people.
+            quota: Limits the number of concurrent requests.
+            on_exposed_secret: Called after a request has stored a cookie, login or token in a cluster that is not locked.
+        """
         self.url = url
         self._transport = Transport(
             url, deadline, client, token=token, as_owner=as_owner, quota=quota, on_exposed_secret=on_exposed_secret
@@ -134,7 +146,7 @@ class NodeClient:
 
     @property
     def deadline(self) -> float:
-        """Seconds for one call, including retries."""
+        """The seconds that one call may take, including retries."""
         return self._transport.deadline
 
     @deadline.setter
@@ -152,10 +164,14 @@ class NodeClient:
 
     @property
     def token(self) -> str:
+        """The token or session that this client sends, or an empty string."""
         return self._transport.token
 
     def with_token(self, token: str) -> Self:
-        """Return a client that sends this token instead; none if it is empty. Use it while this one is entered."""
+        """Return a copy of this client that sends another token, or no token if `token` is empty.
+
+        The copy may be used only inside the `async with` block of the original.
+        """
         other = copy.copy(self)
         other._transport = copy.copy(self._transport)
         other._transport.token = token
@@ -168,25 +184,35 @@ class NodeClient:
         return await self._transport.read(routes.ACCESS, AccessResource)
 
     async def login(self, password: str, *, visitor: str = "") -> SessionResource:
-        """Raises `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster is open. `visitor`: see `LoginRequest`."""
+        """Log in with the cluster's password, and return the new session.
+
+        `visitor` is the IP address that a wrong password counts against, if the web app logs in for somebody. Raises
+        `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster is not locked.
+        """
         body = LoginRequest(password=password, visitor=visitor)
         return await self._transport.send("POST", routes.LOGIN, body, SessionResource)
 
     async def create_login_link(self) -> LoginLinkResource:
-        """Raises `Forbidden` without the owner token, and `Conflict` if the node has no web app."""
+        """Create a link that logs a browser in to the web app as the owner, and works once.
+
+        Raises `Forbidden` without the owner token, and `Conflict` if the node has no web app.
+        """
         return self._transport.decode(await self._transport.call("POST", routes.LOGIN_LINKS), LoginLinkResource)
 
     async def login_with_link(self, code: str) -> SessionResource:
-        """Use up a link from `create_login_link`. Raises `Unauthorized`."""
+        """Log in with the code of a link from `create_login_link`, which works only once. Raises `Unauthorized`."""
         body = LoginRequest(link_code=code)
         return await self._transport.send("POST", routes.LOGIN, body, SessionResource, idempotent=False)
 
     async def lock_plan(self) -> LockPlanResource:
-        """Return the things to check before `lock`. Raises `Forbidden` without the owner token."""
+        """Return what the user should review before locking the cluster. Raises `Forbidden` without the owner token."""
         return await self._transport.read(routes.CLUSTER_LOCK, LockPlanResource)
 
     async def lock(self, password: str, confirm: str) -> AccessChangeResource:
-        """Lock the cluster, or renew its lock. `confirm` comes from `lock_plan`. Raises `Conflict` if that is outdated."""
+        """Lock the cluster with a password, or renew its lock.
+
+        `confirm` is the code from `lock_plan`. Raises `Conflict` if that plan is outdated.
+        """
         body = LockRequest(password=password, confirm=confirm)
         return await self._transport.send("POST", routes.CLUSTER_LOCK, body, AccessChangeResource, idempotent=False)
 
@@ -203,15 +229,16 @@ class NodeClient:
         return await self._transport.send("PUT", routes.CLUSTER_PASSWORD, body, AccessChangeResource, idempotent=False)
 
     async def tokens(self) -> list[TokenResource]:
+        """List the API tokens of a locked cluster, without their secrets."""
         return await self._transport.read(routes.TOKENS, list[TokenResource])
 
     async def create_token(self, name: str, scope: Scope = "downloads") -> NewTokenResource:
-        """Raises `Conflict` if the name is taken or the cluster is open."""
+        """Create an API token. Raises `Conflict` if the name is taken or the cluster is not locked."""
         body = TokenRequest(name=name, scope=scope)
         return await self._transport.send("POST", routes.TOKENS, body, NewTokenResource, idempotent=False)
 
     async def revoke_token(self, name: str) -> AccessChangeResource:
-        """Raises `NotFound`."""
+        """Revoke the API token with this name. Raises `NotFound` if there is none."""
         path = fill_path(routes.TOKEN.replace("{name}", "{id}"), name)
         return self._transport.decode(
             await self._transport.call("DELETE", path, idempotent=False), AccessChangeResource
@@ -228,7 +255,10 @@ class NodeClient:
         return await self._patient().send("POST", routes.GROUPS, request, GroupResult)
 
     async def hub(self, requested: str = "") -> str:
-        """Return the server that the node asks for a model if a request has this `hub`. It ignores the cluster's own mirror."""
+        """Return the address of the Hugging Face server from which the node would download a model.
+
+        `requested` is the server that the user has asked for, if any. The node ignores it if it is the cluster's own mirror.
+        """
         response = await self._transport.call("GET", routes.GROUPS_HUB, query=_query(hub=requested))
         return self._transport.decode(response, HubResource).address
 
@@ -237,7 +267,10 @@ class NodeClient:
         return await self._patient().send("POST", fill_path(routes.GROUP_SYNC, group_id), request, GroupResult)
 
     def _patient(self) -> Transport:
-        """For requests that may take minutes: listings, and actions on a task that may have a million files."""
+        """Return a transport that waits beyond the deadline, for as long as the node stays reachable.
+
+        Some requests may take minutes: listings of folders, and actions on a task with a million files.
+        """
         transport = copy.copy(self._transport)
         transport.is_patient = True
         return transport
@@ -245,26 +278,32 @@ class NodeClient:
     # -- the cluster
 
     async def status(self) -> StatusResource:
+        """Return an overview of this node and its cluster, with the numbers of tasks and the total speed."""
         return await self._transport.read(routes.STATUS, StatusResource)
 
     async def nodes(self) -> list[NodeResource]:
+        """List all nodes of the cluster, including those that are offline."""
         return await self._transport.read(routes.NODES, list[NodeResource])
 
     async def node(self, ref: str, *, check_copies: bool = False) -> NodeResource:
-        """Return a node by id or name. `check_copies`: check the disks for its `only_copies`. Raises `NotFound`."""
+        """Return a node by id or name. Raises `NotFound`.
+
+        With `check_copies`, the disks are checked to find the files that only this node has (`only_copies`).
+        """
         query = {"check_copies": "true"} if check_copies else None
         response = await self._transport.call("GET", fill_path(routes.NODE, ref), query=query)
         return self._transport.decode(response, NodeResource)
 
     async def removal(self, ref: str) -> RemovalResource:
-        """Return the effects of `remove_node`."""
+        """Return what would happen to downloads and files if the node with this id or name were removed."""
         response = await self._patient().call("GET", fill_path(routes.NODE_REMOVAL, ref))
         return self._transport.decode(response, RemovalResource)
 
     async def remove_node(self, ref: str, *, force: bool = False, deliver_to: str | None = None) -> str:
-        """Remove a node by id or name and return a message for the user. Raises `Conflict` if it is online, unless `force`.
+        """Remove a node by id or name, and return a message for the user.
 
-        `deliver_to`: where its files go from now on; see `RemovedMember`.
+        `deliver_to` is the new target for files that were meant for that node; see `RemovedMember`. Raises `Conflict` if the
+        node is online, unless `force` is set.
         """
         query = {"force": "true"} if force else {}
         if deliver_to is not None:
@@ -287,6 +326,7 @@ class NodeClient:
         return await self._transport.send("PATCH", fill_path(routes.NODE, ref), patch, NodeResource)
 
     async def settings(self) -> ClusterSettings:
+        """Return the settings that apply to the whole cluster."""
         return await self._transport.read(routes.SETTINGS, ClusterSettings)
 
     async def update_settings(self, patch: SettingsPatch) -> ClusterSettings:
@@ -294,10 +334,11 @@ class NodeClient:
         return await self._transport.send("PATCH", routes.SETTINGS, patch, ClusterSettings)
 
     async def client_setup(self) -> ClientSetupResource:
-        """Return the values with which aria2 clients use this node."""
+        """Return what a user must enter in an aria2 client to connect it to this node."""
         return await self._transport.read(routes.CLIENTS, ClientSetupResource)
 
     async def set_client_seeding(self, seeding: SeedingRequest) -> ClientSetupResource:
+        """Set how long the torrents that aria2 clients add are seeded."""
         return await self._transport.send("PUT", routes.CLIENTS_SEEDING, seeding, ClientSetupResource)
 
     async def test_notifications(self) -> None:
@@ -305,13 +346,18 @@ class NodeClient:
         await self._transport.call("POST", routes.NOTIFICATIONS_TEST, idempotent=False)
 
     async def statistics(self) -> StatisticsResource:
+        """Return the cluster's traffic per day and per uplink, with the data caps."""
         return await self._transport.read(routes.STATISTICS, StatisticsResource)
 
     async def speeds(self) -> SpeedHistoryResource:
+        """Return the recent history of the cluster's speeds, for a graph."""
         return await self._transport.read(routes.SPEEDS, SpeedHistoryResource)
 
     async def transfer(self, node: str = "") -> ClusterResource:
-        """Make another voter the leader, by name or id; any if empty. Raises `Conflict` or `Unavailable`."""
+        """Transfer the Raft leadership to the voter with this name or id, or to any voter if `node` is empty.
+
+        Raises `Conflict` or `Unavailable`.
+        """
         return await self._transport.send(
             "POST", routes.CLUSTER_TRANSFER, TransferRequest(node=node), ClusterResource, idempotent=False
         )
@@ -325,12 +371,13 @@ class NodeClient:
         limit: int | None = None,
         before: int | None = None,
     ) -> list[HistoryEntry]:
-        """Return the latest events, newest first; `before` (a `seq`) returns earlier ones."""
+        """Return the latest events, newest first. For the next page, pass the `seq` of the oldest event as `before`."""
         query = _query(limit=limit, task=task, node=node, kind=",".join(kinds), before=before)
         response = await self._transport.call("GET", routes.HISTORY, query=query)
         return self._transport.decode(response, list[HistoryEntry])
 
     async def cluster(self) -> ClusterResource:
+        """Return the facts about the cluster as a whole, such as its name and its leader."""
         return await self._transport.read(routes.CLUSTER, ClusterResource)
 
     async def invite(self) -> InvitationResource:
@@ -352,7 +399,10 @@ class NodeClient:
         return await self._change_cluster(routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm))
 
     async def set_home(self, home: bool = True) -> ClusterResource:
-        """Tell a laptop whether the network that it is on is home. Raises `Forbidden` unless it is this machine."""
+        """Tell a laptop's node whether its current network is the home network.
+
+        Raises `Forbidden` unless the client runs on that laptop.
+        """
         return await self._transport.send("POST", routes.CLUSTER_HOME, HomeRequest(home=home), ClusterResource)
 
     async def _change_cluster(self, path: str, body: RecoverRequest) -> ClusterResource:
@@ -395,8 +445,11 @@ class NodeClient:
         node: str | None = None,
         changes: TaskPatch | None = None,
     ) -> BulkResult:
-        """Run one of `routes.TASK_BULK_ACTIONS` on all matching tasks. `dry_run`: only count them. `node`: for `move`;
-        `changes`: for `edit`."""
+        """Run one of `routes.TASK_BULK_ACTIONS` on all matching tasks.
+
+        With `dry_run`, only report the tasks that would be affected. `node` is the target of `move` and `copy`, and `changes`
+        are the new options for `edit`.
+        """
         body = BulkRequest(action=action, matching=matching, dry_run=dry_run, node=node, changes=changes)
         return await self._patient().send("POST", routes.TASKS_BULK, body, BulkResult, idempotent=False)
 
@@ -405,8 +458,11 @@ class NodeClient:
         return await self._transport.read(fill_path(routes.TASK_LIVE, ref), LiveResource)
 
     async def freeze_filter(self, matching: TaskFilter, *, exclude: Container[str] = ()) -> list[TaskFilter]:
-        """Return filters that are limited to the tasks that match now, each small enough for one request. After a question
-        to the user, they leave out the tasks that have begun to match since, and those with the ids in `exclude`."""
+        """Pin a filter to the ids of the tasks that match now, except those in `exclude`.
+
+        An action that the user confirms later then leaves out the tasks that have begun to match in the meantime. The result is
+        a list of filters, each small enough for one request.
+        """
         page = await self.matching_page(matching)
         parts = []
         while True:
@@ -418,8 +474,11 @@ class NodeClient:
             page = await self.page(next_page=page.next_page)
 
     async def preview_deletion(self, parts: Sequence[TaskFilter]) -> tuple[list[TaskFilter], BulkResult]:
-        """Return the filters without the tasks that `delete` refuses now, and the result of that dry run. A running group
-        may match by the time that the user has answered, but was not part of the question."""
+        """Make a dry run of `delete`. Return the filters narrowed to the tasks that it accepts, and the total result.
+
+        A task that is refused now, such as a running group, may be deletable by the time that the user confirms. It must stay,
+        because the question didn't include it.
+        """
         results = [await self.bulk_action("delete", part, dry_run=True) for part in parts]
         accepted = [replace(part, ids=result.done) for part, result in zip(parts, results, strict=True) if result.done]
         return accepted, BulkResult.total(results)
@@ -453,9 +512,17 @@ class NodeClient:
     ) -> TaskPage:
         """Return one page of the task list.
 
-        `next_page`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`; `-KEY` reverses it.
-        `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
-        `name`: see `TaskFilter`.
+        Args:
+            states: Only tasks in one of these states.
+            node: Only tasks that run on this node or have files there.
+            tags: Only tasks with these tags, each `KEY=VALUE` or `KEY`.
+            q: Only tasks with this text in their name or a link.
+            name: Only tasks with exactly this name.
+            files: Values for `file_type`, `min_size` and `stored_on` of `TaskFilter`.
+            sort: One of `routes.SORTS`. A leading `-` reverses the order.
+            offset: The number of tasks to skip.
+            limit: The maximum number of tasks on the page.
+            next_page: The link from the previous page. It replaces all other arguments.
         """
         query = _query(
             limit=limit and min(limit, routes.MAX_LIMIT),
@@ -485,7 +552,7 @@ class NodeClient:
             page = await self.page(next_page=page.next_page)
 
     def each_matching(self, matching: TaskFilter) -> AsyncIterator[TaskResource]:
-        """Like `each_task`, with the status, node, tags and text of a filter."""
+        """Yield all tasks that match the status, node, tags and text of a filter. Its other fields are ignored."""
         return self.each_task(states=matching.status, node=matching.node or "", tags=matching.tag, q=matching.q)
 
     async def tasks_by_id(self, ids: Iterable[str]) -> dict[str, TaskResource]:
@@ -504,8 +571,9 @@ class NodeClient:
     async def files(self, ref: str, *, after: int = 0, limit: int | None = None, status: str = "") -> TaskFilesResource:
         """Return one page of the files of a task, and the node that has them.
 
-        `after`: the `next_after` of the previous page. `status`: one of `FILE_STATES`. With a status, a page may be empty
-        although more follow."""
+        For the next page, pass the page's `next_after` as `after`. `status` selects the files in one of `FILE_STATES`; a page
+        may then be empty although more pages follow.
+        """
         query = _query(after=after or None, limit=limit, status=status)
         response = await self._transport.call("GET", fill_path(routes.TASK_FILES, ref), query=query)
         return self._transport.decode(response, TaskFilesResource)
@@ -528,8 +596,10 @@ class NodeClient:
         method: str = "GET",
         headers: Mapping[str, str] | None = None,
     ) -> AbstractAsyncContextManager[Stream]:
-        """Request the file number `index`, from 1, of the task with this complete id. Raises `Unavailable` if its node is
-        offline. The status may be 206, 304 or 416, too."""
+        """Request one file of a task as a stream. `ref` is the task's complete id, and `index` counts from 1.
+
+        The status may also be 206, 304 or 416. Raises `Unavailable` if the node with the file is offline.
+        """
         path = fill_path(routes.TASK_FILE, ref).replace("{index}", str(index))
         return self._transport.stream(method, path, headers or {})
 
@@ -554,8 +624,11 @@ class NodeClient:
                 raise
 
     async def read_file(self, ref: str, index: int, *, start: int = 0, etag: str = "") -> AsyncIterator[bytes]:
-        """Yield the file from byte `start`. Raises `Conflict` if its ETag is no longer `etag`, and `NotReached` if the
-        connection breaks: then continue from there."""
+        """Yield the content of a task's file in blocks, beginning at byte `start`.
+
+        Raises `Conflict` if the file's ETag is no longer `etag`. Raises `NotReached` if the connection breaks; the caller can
+        then resume with a later `start`.
+        """
         headers = {"Range": f"bytes={start}-", "If-Range": etag} if start else {}
         async with self.open_file(ref, index, headers=headers) as response:
             if response.headers.get("etag") != etag or response.status not in (200, 206):
@@ -578,8 +651,11 @@ class NodeClient:
         return await self._delete(fill_path(routes.TASK_SHARE, ref))
 
     async def move(self, ref: str, node: str, *, source: str | None = None) -> TaskResource:
-        """Move a task and its files, also partial ones, to another node, by name or id. Raises `Conflict` if that can't run
-        it. `source`: the node that finished files leave; by default, their first location."""
+        """Move a task and its files, including partial ones, to the node with this name or id.
+
+        `source` is the node that finished files leave; by default, their first location. Raises `Conflict` if the target node
+        can't run the task.
+        """
         return await self._patient().send(
             "POST",
             fill_path(routes.TASK_MOVE, ref),
@@ -589,14 +665,14 @@ class NodeClient:
         )
 
     async def relink(self, ref: str, urls: Iterable[str], *, headers: Iterable[str] | None = None) -> TaskResource:
-        """Replace the links of a task by others to the same file; the partial file is kept, and the headers by default."""
+        """Give a task new links to the same file. The partial file is kept, and so are the headers if none are given."""
         body = RelinkRequest(urls=list(urls), headers=None if headers is None else list(headers))
         return await self._transport.send(
             "POST", fill_path(routes.TASK_RELINK, ref), body, TaskResource, idempotent=False
         )
 
     async def trust(self, ref: str, body: TrustRequest) -> TaskResource:
-        """Retry a failed task with a login that other hosts get, too; the partial file is kept."""
+        """Retry a failed task with a login and a list of further hosts that may get it. The partial file is kept."""
         return await self._transport.send(
             "POST", fill_path(routes.TASK_TRUST, ref), body, TaskResource, idempotent=False
         )
@@ -614,7 +690,7 @@ class NodeClient:
         return await self._delete(fill_path(routes.TASK, ref), query=query, idempotent=False)
 
     async def _delete(self, path: str, *, query: dict[str, str] | None = None, idempotent: bool = True) -> str:
-        """Return the node's message for the user."""
+        """Send a DELETE request, and return the node's message for the user."""
         response = await self._patient().call("DELETE", path, query=query, idempotent=idempotent)
         return str(self._transport.decode(response, dict[str, Any]).get("message", ""))
 
@@ -636,8 +712,10 @@ def _idempotency_header(key: str | None) -> dict[str, str]:
 
 
 def node_urls(url: str, nodes: Iterable[NodeResource]) -> list[str]:
-    """Return `url`, then those of the other online nodes as fallbacks. HTTPS never falls back to HTTP, which would expose
-    the token."""
+    """Return `url`, followed by the URLs of the other online nodes as fallbacks.
+
+    HTTPS never falls back to HTTP, which would expose the token.
+    """
     online = [node for node in nodes if node.status != "offline"]
     if url.startswith("https:"):
         others = [node.https_url for node in online if node.https_url]

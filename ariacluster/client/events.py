@@ -23,36 +23,39 @@ from ariacluster.protocol import routes
 from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watch
 from ariacluster.timing import loop_time
 
-RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S = 0.5, 5.0
-"""Seconds between attempts to connect; doubles after each round through all nodes, minus up to 50 % jitter."""
+MAX_RECONNECT_DELAY_S = 5.0
+
+RECONNECT_DELAY_S = 0.5
+"""Seconds between attempts to connect, at first.
+
+The delay doubles each time that all nodes have been tried. Jitter shortens it by up to a half.
+"""
 
 CONNECT_TIMEOUT_S = 5.0
 """Seconds to connect: the node may have to catch up with the requested `since` first."""
 
 HEARTBEAT_S = 6.0
-"""Seconds of silence before a ping; without an answer for half as long the connection counts as lost."""
+"""Seconds of silence before the client sends a ping. It then waits half as long for the answer before it reconnects."""
 
 MAX_FRAME_BYTES = 64 * 1024 * 1024
 """Maximum bytes per frame; 1,000 watched tasks with long histories need far less."""
 
 TOKEN_NEEDED = "auth.token_needed"
-"""The reason of `Disconnected` if a locked node refuses the stream. It is reported for every attempt."""
+"""The `Disconnected.reason` when a locked node refuses the stream. Unlike other reasons, it is reported on every attempt."""
 
 
 class Disconnected(NamedTuple):
-    """The connection is lost or can't be made. Reported once; the stream reconnects by itself."""
+    """The item that `EventStream` yields, once per outage, when it has no connection. The stream reconnects by itself."""
 
     reason: str
+    """The cause, as a message for `to_text`."""
 
 
 class EventStream:
-    """An endless async iterator over events; also an async context manager.
+    """An endless async iterator over the cluster's events, which reconnects by itself. Use it with `async with`.
 
-    `urls`: nodes of one cluster (from `locate`), tried in turn. `since`: start after this event number; default: new events.
-    `token` and `as_owner`: as for `NodeClient`.
-
-    After a reconnect, `Hello.resumed` says whether all missed history events follow. Other topics start with the complete
-    state after each connect and send changes from then on.
+    After a reconnect, `Hello.resumed` says whether all missed history events follow. Other topics start with the complete state
+    after each connect and send changes from then on.
     """
 
     def __init__(
@@ -65,6 +68,16 @@ class EventStream:
         token: str = "",
         as_owner: bool = False,
     ) -> None:
+        """Prepare the stream. It connects when the first event is requested.
+
+        Args:
+            urls: The base URLs of nodes of one cluster. When a connection fails, the next one is tried.
+            topics: The kinds of events to receive.
+            since: The number of the history event after which to start. By default, only new events are sent.
+            top: How many of the fastest downloads the node reports.
+            token: A token or session for a locked cluster.
+            as_owner: Whether to send the owner token to a node of this user on this machine, if there is no `token`.
+        """
         self._urls = list(urls)
         self._token = token
         self._as_owner = as_owner
@@ -80,7 +93,7 @@ class EventStream:
         self._decoder: msgspec.json.Decoder[Frame] = msgspec.json.Decoder(Frame)
         self._send_lock = asyncio.Lock()
         self.since = since
-        """Number of the last event received."""
+        """The number of the last history event that was received. A new connection continues after it."""
 
     @property
     def url(self) -> str:
@@ -116,12 +129,13 @@ class EventStream:
                 if loop_time() - self._connected_at > MAX_RECONNECT_DELAY_S:
                     self._attempts = 0
                 self._connected_at = float("inf")
-                if (reason := _reason(error)) == TOKEN_NEEDED or not self._is_disconnected:
+                reason = _reason(error)
+                if reason == TOKEN_NEEDED or not self._is_disconnected:
                     self._is_disconnected = True
                     return Disconnected(reason)
 
     async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None:
-        """Replace the watched tasks, and with `top` the number of fastest downloads to report."""
+        """Choose the tasks whose changes the node reports. `top` changes how many of the fastest downloads it reports."""
         self._watch = list(ids)
         self._top = self._top if top is None else top
         if self._socket is not None:
@@ -156,10 +170,12 @@ class EventStream:
 
     async def _send_watch(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         try:
-            async with self._send_lock:  # the latest call must arrive last
+            async with (
+                self._send_lock
+            ):  # The lock keeps concurrent calls in order, so the node ends up with the latest list.
                 await socket.send_str(msgspec.json.encode(Watch(watch=self._watch, top=self._top)).decode())
         except (aiohttp.ClientError, OSError):
-            return  # connection lost: `_connect` sends it again
+            return  # The connection is lost. `_connect` will send the list again.
 
     async def _receive(self) -> Frame | None:
         """Return the next frame; None for a duplicate or unknown one. Raises an error when the connection is lost."""
@@ -170,7 +186,7 @@ class EventStream:
         try:
             frame = self._decoder.decode(received.data)
         except msgspec.ValidationError:
-            return None  # sent by a newer version
+            return None  # A node of a newer version has sent a kind of frame that this one doesn't know.
         match frame:
             case Hello():
                 self._is_disconnected, self._connected_at = False, loop_time()
@@ -191,8 +207,11 @@ class EventStream:
 
 
 async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Frame | Disconnected:
-    """Return the frame to show. Raises `Unauthorized` if a node has refused the stream, and the client's own node refuses it,
-    too. Another node's refusal proves nothing, because an owner token is valid at one node only."""
+    """Raise `Unauthorized` if the frame reports a refused token, and the client's own node refuses the client, too.
+
+    Otherwise return the frame to show. A refusal by a fallback node proves nothing, because an owner token is valid at one node
+    only. It is shown as a lost connection.
+    """
     if frame == Disconnected(TOKEN_NEEDED):
         with suppress(NotReached):
             # A new client gives up at once if the node is down, whereas `client` would retry until its deadline.
@@ -204,7 +223,7 @@ async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Fram
 
 
 def _reason(error: Exception) -> str:
-    """Return the cause as a message."""
+    """Return why a connection has failed, as a message for the user."""
     match error:
         case ConnectionError() if error.args and isinstance(error.args[0], str):
             return error.args[0]

@@ -1,4 +1,4 @@
-"""The nodes that run on this machine, so that programs find them on any port.
+"""Register the nodes that run on this machine, so that other programs find them on any port.
 
 Each node writes a file into a runtime folder and removes it when it stops. A second file has the owner's token, and only
 the node's user can read it. The data folder has both, too, for programs that don't see the same runtime folder.
@@ -11,7 +11,7 @@ import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -22,8 +22,11 @@ from ariacluster.domain.member import host_port
 SERVICE_FOLDER = Path("/run/ariacluster")
 """Runtime folder of the systemd service; only root can create it."""
 
-NODE_FILE, TOKEN_FILE = "running.json", "owner-token"
-"""Their names in the data folder."""
+NODE_FILE = "running.json"
+"""The file in a node's data folder that holds its `RunningNode`."""
+
+TOKEN_FILE = "owner-token"
+"""The file in a node's data folder that holds its owner token."""
 
 
 class RunningNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,9 +38,19 @@ class RunningNode(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, Any] = {}
 
 
+class _OwnNode(NamedTuple):
+    """The HTTP URL and the owner token of a node that this user runs on this machine. Both are empty if there is none."""
+
+    url: str = ""
+    token: str = ""
+
+
 @contextlib.contextmanager
 def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
-    """Let other programs find the node. Without a writable folder, they need its address."""
+    """Announce the node and its owner token in the runtime folder for the length of the block.
+
+    If the folder isn't writable, nothing is announced, and users have to give the node's address to other programs.
+    """
     file = runtime_folder() / f"{node.pid}.json"
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -58,19 +71,23 @@ def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
 
 @contextlib.contextmanager
 def registered_in(data_folder: Path, node: RunningNode, owner_token: str) -> Iterator[None]:
-    """Let programs find the node through its data folder, which must have the token in `TOKEN_FILE`."""
+    """Announce the node in its data folder for the length of the block. `TOKEN_FILE` must already be there."""
     with contextlib.suppress(OSError):
         (data_folder / NODE_FILE).touch(0o600)
         (data_folder / NODE_FILE).write_bytes(msgspec.json.encode(node))
-    # The files outlive a reboot, and may be those of a container. Only the mark shows that the port here is this node's.
+    # The files outlive a reboot, and may belong to a node in a container. Only the socket of `marked` shows that this
+    # node still runs, and has the port on this machine's network.
     with marked(owner_token, urlsplit(node.url).port or 0):
         yield
 
 
 @contextlib.contextmanager
 def marked(cluster: str, port: int) -> Iterator[None]:
-    """Show that the port is that of a node of the cluster, also to other users and to containers in the same network, which
-    can't see the runtime folder. Only Linux has the abstract sockets for that (unix(7))."""
+    """Hold an abstract Unix socket for the length of the block, as a sign that a node of the cluster has this port.
+
+    Other users and containers in the same network can see the socket, but not the runtime folder. Only Linux has abstract
+    sockets (unix(7)). `cluster` is the cluster's name, or the owner token to identify a single node.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as mark:
         with contextlib.suppress(OSError):
             mark.bind(_mark_of(cluster, port))
@@ -78,7 +95,7 @@ def marked(cluster: str, port: int) -> Iterator[None]:
 
 
 def is_marked(cluster: str, port: int) -> bool:
-    """Return whether a running node has `marked` the port."""
+    """Return whether a running node holds the socket that `marked` creates for this cluster and port."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         return probe.connect_ex(_mark_of(cluster, port)) == 0
 
@@ -93,39 +110,42 @@ def running() -> list[RunningNode]:
 
 
 def owner_token(source: str, address: str, port: int) -> str:
-    """Return the token of the node at the other end of a connection from the IP address `source` to `address` and `port`.
-    Empty if that is not a node of this user on this machine."""
-    return _find_own_node(source, address, port)[1]
+    """Return the owner token for a connection from the IP address `source` to `address` and `port`.
+
+    The token is empty unless the other end is a node that this user runs on this machine.
+    """
+    return _find_own_node(source, address, port).token
 
 
-def _find_own_node(source: str, address: str, port: int) -> tuple[str, str]:
-    """Return the HTTP URL and the token of that node, or two empty texts. `port` may also be its port for HTTPS."""
+def _find_own_node(source: str, address: str, port: int) -> _OwnNode:
+    """Find this user's node at the other end of a connection from `source` to `address` and `port` (HTTP or HTTPS)."""
     ip = ipaddress.ip_address(address)
     if not ip.is_loopback and source != address:
-        return "", ""
+        return _OwnNode()  # The connection leads to another machine.
     for token_file, node in _running().items():
         with contextlib.suppress(OSError, ValueError):
             url = urlsplit(node.url)
-            everywhere = ("::", "0.0.0.0") if ip.version == 4 else ("::",)
-            if port in (url.port, node.settings.get("tls_port")) and (
-                node.settings.get("bind") in everywhere or url.hostname == address
-            ):
-                return f"http://{host_port(address, url.port or port)}", token_file.read_text()
-    return "", ""
+            if port not in (url.port, node.settings.get("tls_port")):
+                continue
+            wildcards = ("::", "0.0.0.0") if ip.version == 4 else ("::",)
+            if node.settings.get("bind") in wildcards or url.hostname == address:
+                return _OwnNode(f"http://{host_port(address, url.port or port)}", token_file.read_text())
+    return _OwnNode()
 
 
 def owner_access(url: str) -> tuple[str, str]:
-    """Return a URL and the owner token to send there, for callers that can't choose it by their connection. Blocking.
+    """Return the URL to use instead of `url`, and the owner token to send there. This blocks on DNS and files.
 
-    The URL has the node's IP address, because a name may also lead to another program. If `url` is not that of a node of
-    this user on this machine, it is returned with an empty token.
+    It is for callers whose HTTP library doesn't let them look at the connection, as `owner_token` needs. The URL has the node's
+    IP address, because a name may also lead to another program. If `url` is not that of a node of this user on this machine, it
+    is returned with an empty token.
     """
     parts, addresses = urlsplit(url), []
     with contextlib.suppress(OSError, ValueError):
         addresses = socket.getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_DGRAM) if _running() else []
     for family, kind, _, _, target in addresses:
         with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
-            probe.connect(target)  # this sends nothing, but chooses the source address
+            probe.connect(target)  # Connecting a UDP socket sends nothing, but chooses the source address.
             address, port = probe.getpeername()[:2]
             node_url, token = _find_own_node(probe.getsockname()[0], address, port)
             if token:
@@ -134,14 +154,14 @@ def owner_access(url: str) -> tuple[str, str]:
 
 
 def _running() -> dict[Path, RunningNode]:
-    """Return the nodes by the file that has their token."""
+    """Return the running nodes of this machine, each under the path of the file with its owner token."""
     found: dict[Path, RunningNode] = {}
-    # A cron job lacks the variable, but needs the owner token of a node that was started in a login session.
+    # A cron job lacks XDG_RUNTIME_DIR, but needs the owner token of a node that was started in a login session.
     session_folder = Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.getuid()}", "ariacluster")
     for folder in {runtime_folder(), session_folder, SERVICE_FOLDER}:
         with contextlib.suppress(OSError):
             if folder != SERVICE_FOLDER and folder.stat().st_uid != os.getuid():
-                continue  # in /tmp, somebody else may have created it
+                continue  # Another user may have created the folder in /tmp, to pose as a node.
             found |= {file.with_suffix(".token"): node for file in folder.glob("*.json") if (node := _read(file))}
     with contextlib.suppress(OSError, ValueError, RuntimeError):
         data = Path(os.environ.get("ARIACLUSTER_DATA") or platformdirs.user_data_dir("ariacluster")).expanduser()
@@ -152,6 +172,7 @@ def _running() -> dict[Path, RunningNode]:
 
 
 def runtime_folder() -> Path:
+    """Return the folder in which this process registers a node, and looks for registered ones."""
     environ = os.environ
     if folder := environ.get("RUNTIME_DIRECTORY"):  # set by systemd
         return Path(folder.partition(":")[0])
@@ -161,10 +182,10 @@ def runtime_folder() -> Path:
 
 
 def _read(file: Path) -> RunningNode | None:
-    """Return the node, or None if it has crashed or the file is invalid."""
+    """Return the node that a file describes, or None if its process has ended or the file is invalid."""
     try:
         node = msgspec.json.decode(file.read_bytes(), type=RunningNode)
-        with contextlib.suppress(PermissionError):  # the process of another user
+        with contextlib.suppress(PermissionError):  # The process exists, but belongs to another user.
             os.kill(node.pid, 0)
     except (OSError, OverflowError, msgspec.MsgspecError):
         return None

@@ -1,6 +1,6 @@
 """HTTP requests to a node, with retries.
 
-On h11 and asyncio: aiohttp takes longer to import than a command takes to run.
+This module uses h11 and asyncio directly, because aiohttp takes longer to import than a command takes to run.
 """
 
 import asyncio
@@ -45,7 +45,10 @@ MAX_RETRY_S = 1.0
 
 
 class RetryBudget:
-    """Time budget of one call. Delays double, with jitter to spread the retries of many clients."""
+    """The time that one call has for all its attempts, and the delays between them.
+
+    The delays double, with jitter to spread the retries of many clients.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._ends = time.monotonic() + seconds
@@ -54,12 +57,12 @@ class RetryBudget:
 
     @property
     def left(self) -> float:
-        """Remaining seconds."""
+        """The seconds until the budget is used up."""
         return max(0.0, self._ends - time.monotonic())
 
     def next_delay(self) -> float | None:
         """Return the seconds to wait before the next attempt; None if there is no time left for it."""
-        import random  # only for retries: it loads OpenSSL's hash functions
+        import random  # Only retries pay for this import, which loads OpenSSL's hash functions.
 
         self.attempts += 1
         delay = self._backoff.next_delay() * random.uniform(0.5, 1.0)
@@ -67,7 +70,7 @@ class RetryBudget:
 
 
 class NotReached(AriaClusterError):
-    """No node answered at the URL in `detail`."""
+    """The error when no node answers at a URL: the connection fails, or another program answers."""
 
     code, status, title = "not_reached", 503, "No node was reached"
 
@@ -75,39 +78,53 @@ class NotReached(AriaClusterError):
 T = TypeVar("T")
 
 RequestQuota = Callable[[str], AbstractAsyncContextManager[object]]
-"""Gets the path of a request, and is entered for as long as that has its connection. It may wait, or raise an error."""
+"""A function that limits concurrent requests. It gets a request's path and returns a context manager.
+
+The request holds that context while it has a connection. Entering it may wait, or raise an error.
+"""
 
 CONNECT_TIMEOUT_S = 1.5
 """Seconds for DNS and TCP: a LAN needs milliseconds, but a lost SYN is only repeated after one second."""
 
 FIRST_ATTEMPTS = 3
-"""Attempts at an address that never answered: enough for a node that is starting, without a long wait if there is none."""
+"""How often a request is tried at a node that has never answered.
+
+That is enough for a node that is starting, and avoids a long wait if there is no node.
+"""
 
 ADDRESS_DELAY_S = 0.25
 """Seconds after which the next address of a host is tried as well (RFC 8305)."""
 
 READ_SIZE = 262_144
-"""As much as asyncio receives at once. The web app passes each block of a file through several layers, so few are better."""
+"""The bytes to read from a socket at once, which is as much as asyncio receives at once.
+
+Large blocks are cheaper, because the web app passes each block of a file through several layers.
+"""
 
 
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
-"""Limit of a response that is not a file. A page of the largest tasks has half of that."""
+"""The maximum size of a response that is not a file. A page of the largest tasks has half this size."""
 
 MAX_PATIENCE_S = 2 * LISTING_TIMEOUT_S
-"""Limit of a patient request: adding the files of a folder may take as long as listing them."""
+"""The maximum seconds that a request with `Transport.is_patient` waits for its response.
+
+The slowest request lists a folder and then adds its files, which may take as long again.
+"""
 
 STREAM_TIMEOUT_S = 90.0
 """Seconds without data after which a file transfer fails. The transfer may take hours."""
 
 
 class Response(NamedTuple):
-    """A complete response. `total` and `links`: the headers `X-Total-Count` and `Link`."""
+    """A response whose body has been read completely."""
 
     status: int
     media_type: str
     body: bytes
     total: str
+    """The header `X-Total-Count`: the number of items on all pages of a list. Empty if it is missing."""
     links: str
+    """The header `Link`, with the URL of the next page. Empty if it is missing."""
 
 
 class Stream(NamedTuple):
@@ -119,7 +136,7 @@ class Stream(NamedTuple):
 
 
 class ConnectFailed(Exception):
-    """No connection, so nothing was sent. The message is the cause in a few words."""
+    """The connection could not be made, so nothing was sent. The text is the cause, as a message or a few words."""
 
 
 class Transport:
@@ -144,8 +161,9 @@ class Transport:
         self.deadline = deadline
         self.token = token
         self.is_stale = False
+        """Whether the last response came from a node that may be behind its cluster."""
         self.is_patient = False
-        """Wait for a response beyond the deadline, as long as the node answers other requests."""
+        """Whether a request waits beyond `deadline`, for as long as the node answers other requests."""
         self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
@@ -168,6 +186,7 @@ class Transport:
         pass
 
     async def read(self, path: str, model: type[T]) -> T:
+        """Send a GET request, and decode the JSON response as `model`."""
         return self.decode(await self.call("GET", path), model)
 
     async def send(
@@ -180,6 +199,7 @@ class Transport:
         headers: dict[str, str] | None = None,
         idempotent: bool = True,
     ) -> T:
+        """Send `body` as JSON, and decode the JSON response as `model`. `call` describes the retries."""
         all_headers = {"Content-Type": "application/json", **(headers or {})}
         return self.decode(
             await self.call(method, path, body=_encode_body(body), headers=all_headers, idempotent=idempotent), model
@@ -210,7 +230,7 @@ class Transport:
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
                 error = self._not_reached(_reason(problem))
                 if idempotent and last_error is not None and isinstance(problem, TimeoutError):
-                    error = last_error  # more helpful than the timeout at the end
+                    error = last_error  # The node's earlier error tells the user more than the final timeout.
                 should_retry = idempotent and (self._connected_once or budget.attempts < FIRST_ATTEMPTS - 1)
             else:
                 self._connected_once = True
@@ -226,7 +246,10 @@ class Transport:
 
     @asynccontextmanager
     async def stream(self, method: str, path: str, headers: Mapping[str, str]) -> AsyncIterator[Stream]:
-        """Send a request once, and yield the response. The status may be 304 or 416; other errors are raised."""
+        """Send a request without retries, and yield the response as soon as its headers have arrived.
+
+        Error responses are raised, except for 416 (Range Not Satisfiable). The status may also be 304.
+        """
         async with AsyncExitStack() as stack:
             try:
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
@@ -259,6 +282,7 @@ class Transport:
         headers: dict[str, str] | None,
         seconds: float,
     ) -> Response:
+        """Make one attempt at a request, and read its whole response within `seconds`."""
         target = f"{path}?{urlencode(query)}" if query else path
         async with asyncio.timeout(max(seconds, 0.1)) as timeout:
             watch = asyncio.create_task(self._extend_while_alive(timeout)) if self.is_patient else None
@@ -274,6 +298,7 @@ class Transport:
                     await asyncio.wait([watch])
 
     async def _extend_while_alive(self, timeout: asyncio.Timeout) -> None:
+        """Postpone `timeout` each time that the node answers a status request, for at most `MAX_PATIENCE_S`."""
         ends = time.monotonic() + MAX_PATIENCE_S
         while time.monotonic() < ends:
             await asyncio.sleep(self.deadline / 2)
@@ -286,7 +311,10 @@ class Transport:
     async def _open(
         self, method: str, path: str, headers: Mapping[str, str], body: bytes | None
     ) -> AsyncIterator[Stream]:
-        """Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early."""
+        """Connect, send one request, and yield the response with its body still unread.
+
+        Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early.
+        """
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._quota(path))
             reader, writer = await stack.enter_async_context(self._connect())
@@ -301,7 +329,7 @@ class Transport:
                 writer.write(http.send(h11.Data(data=body)) or b"")
             writer.write(http.send(h11.EndOfMessage()) or b"")
             while not isinstance(head := await _next_event(http, reader), h11.Response):
-                pass
+                pass  # Skip informational responses (1xx).
             response_headers: dict[str, str] = {}
             for name, value in head.headers:  # a repeated header is a list (RFC 9110, section 5.3)
                 key, text = name.decode("latin-1"), value.decode("latin-1")
@@ -309,19 +337,22 @@ class Transport:
             yield Stream(head.status_code, response_headers, _read_body(http, reader))
 
     def _headers(self, headers: Mapping[str, str], body: bytes | None) -> list[tuple[str, str]]:
+        """Return all headers of a request. Those in `headers` override the standard ones."""
         account, _, host = self._parts.netloc.rpartition("@")
-        all_headers = {
-            "Host": re.sub("%[^]]*", "", host),  # without the interface of a link-local address
+        standard = {
+            "Host": re.sub("%[^]]*", "", host),  # The header must not name the interface of a link-local address.
             "Accept": "application/json",
             "User-Agent": f"ariacluster/{__version__}",
             "Connection": "close",
-            **({"Authorization": f"Basic {b64encode(unquote(account).encode()).decode()}"} if account else {}),
-            **bearer_header(self.token),
-            **({routes.CLIENT: self._client_name} if self._client_name else {}),
-            **({} if body is None else {"Content-Length": str(len(body))}),
-            **headers,
         }
-        return list(all_headers.items())
+        if account:
+            standard["Authorization"] = f"Basic {b64encode(unquote(account).encode()).decode()}"
+        standard |= bearer_header(self.token)
+        if self._client_name:
+            standard[routes.CLIENT] = self._client_name
+        if body is not None:
+            standard["Content-Length"] = str(len(body))
+        return list({**standard, **headers}.items())
 
     @asynccontextmanager
     async def _connect(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
@@ -353,6 +384,7 @@ class Transport:
         return error
 
     def decode(self, response: Response, model: type[T]) -> T:
+        """Decode a JSON response as `model`. Raises `NotReached` if it doesn't fit, because then the server is no node."""
         if response.status >= 300:
             raise self._not_a_node()
         try:
@@ -378,7 +410,10 @@ class Transport:
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:
-    """Choose the token by the connection, not by the URL: a name such as `localhost` may also lead to another program."""
+    """Return the header with the owner token if the connection leads to this user's node on this machine.
+
+    The connection decides, not the URL, because a name such as `localhost` may also lead to another program.
+    """
     source, target = writer.get_extra_info("sockname"), writer.get_extra_info("peername")
     token = target and await asyncio.to_thread(local_nodes.owner_token, source[0], *target[:2])
     return {routes.OWNER_TOKEN: token} if token else {}
@@ -393,7 +428,7 @@ def _encode_body(body: msgspec.Struct) -> bytes:
 
 
 async def _resolve(host: str, port: int) -> list[Any]:
-    """Return the addresses of a host, as `getaddrinfo` does. Only names need a thread."""
+    """Return the addresses of a host, as `getaddrinfo` does. An IP address is handled at once, and a name in a thread."""
     try:
         return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
@@ -429,7 +464,7 @@ TIMED_OUT = "client.timed_out"
 
 
 def _reason(error: Exception) -> str:
-    """Return the cause in a few words."""
+    """Return why a request has failed, as a message code or in the words of the operating system."""
     match error:
         case socket.gaierror() | UnicodeError():
             return "client.unknown_host"
