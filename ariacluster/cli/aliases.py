@@ -1,4 +1,4 @@
-"""Earlier spellings of commands. They keep working in scripts, but no help, advice or completion shows them."""
+"""Rewrite earlier spellings of commands, so that old scripts keep working. No help, advice or completion shows them."""
 
 import re
 from collections.abc import Mapping
@@ -11,24 +11,28 @@ class Alias(NamedTuple):
     """An earlier spelling of a command, and how to rewrite it."""
 
     old: str
-    """The first words of the command line."""
+    """The first words of the old command line, such as `task keep`."""
     new: str
-    """The words and options that replace them."""
-    options: Mapping[str, str] = {}
-    """The new spelling of each old option. An empty one drops the option; a key such as `--limit N` drops its value, too."""
+    """The words and options that replace `old`, such as `retry --keep`."""
+    renamed_options: Mapping[str, str] = {}
+    """The new spelling of each old option, such as `--watch` for `--wait`."""
+    dropped_flags: tuple[str, ...] = ()
+    """Old options without a value that the new command doesn't have. They are removed."""
+    dropped_options: tuple[str, ...] = ()
+    """Old options with a value that the new command doesn't have. They are removed together with their value."""
     only_with: tuple[str, ...] = ()
-    """If not empty, the alias applies only if one of these options is given."""
-    later_arguments: str = ""
-    """The option that now takes each argument after the first."""
-    refuses_assignment: bool = False
-    """If true, the alias doesn't apply when an argument is `KEY=VALUE`: `settings get a=1` must not change a setting."""
+    """If not empty, the alias applies only to a command line that has one of these options."""
+    option_for_later_arguments: str = ""
+    """The option that now takes each argument after the first: `task trust ID HOST` becomes `login ID --host=HOST`."""
+    only_without_assignment: bool = False
+    """Whether the alias is skipped if an argument is `KEY=VALUE`: `settings get a=1` must not change a setting."""
 
 
 ALIASES = [
     Alias("task edit", "edit", {"--node": "--set-node", "--tag": "--set-tag"}),
     Alias("task keep", "retry --keep"),
     Alias("task stop-seeding", "cancel --seeding"),
-    Alias("task trust", "login", later_arguments="--host"),
+    Alias("task trust", "login", option_for_later_arguments="--host"),
     Alias("task", ""),
     Alias("group ls", "ls --all --folders"),
     Alias("group show", "show", {"--status": "--files", "--all": "--files=all", "-a": "--files=all"}),
@@ -41,21 +45,25 @@ ALIASES = [
     Alias(
         "ls",
         "watch",
-        dict.fromkeys(("--watch", "-w", "--all", "-a", "--sort KEY", "--limit N", "-n N"), ""),
+        dropped_flags=("--watch", "-w", "--all", "-a"),
+        dropped_options=("--sort", "--limit", "-n"),
         only_with=("--watch", "-w"),
     ),
     Alias("events", "events", {"--task": "--download"}),
     Alias("node ls", "node status"),
     Alias("node show", "node status"),
     Alias("node undrain", "node drain --undo"),
-    Alias("settings get", "settings", refuses_assignment=True),
+    Alias("settings get", "settings", only_without_assignment=True),
     Alias("settings set", "settings"),
     Alias("cluster status", "status"),
     Alias("token ls", "token list"),
     Alias("version", "--version"),
     Alias("completion", "--completion"),
 ]
-"""They apply in this order, each to the result of those before: `task ls -w` becomes `ls -w`, and then `watch`."""
+"""All aliases, in the order in which they are applied.
+
+Each works on the result of those before it: `task ls -w` becomes `ls -w`, and then `watch`.
+"""
 
 
 def expand(arguments: list[str]) -> list[str]:
@@ -66,6 +74,7 @@ def expand(arguments: list[str]) -> list[str]:
 
 
 def _apply(alias: Alias, arguments: list[str]) -> list[str]:
+    """Return the command line rewritten by one alias, or unchanged if the alias doesn't apply to it."""
     words = alias.old.split()
     positions = _word_positions(arguments)[: len(words)]
     if [arguments[position] for position in positions] != words:
@@ -73,14 +82,14 @@ def _apply(alias: Alias, arguments: list[str]) -> list[str]:
     before = [argument for position, argument in enumerate(arguments[: positions[-1]]) if position not in positions]
     after = arguments[positions[-1] + 1 :]
     end = after.index("--") if "--" in after else len(after)
-    options = [part for argument in after[:end] for part in _split_short_options(alias.options, argument)]
+    options = [part for argument in after[:end] for part in _split_short_options(alias, argument)]
     if alias.only_with and set(alias.only_with).isdisjoint(options):
         return arguments
-    if alias.refuses_assignment and any("=" in after[position] for position in _word_positions(after)):
+    if alias.only_without_assignment and any("=" in after[position] for position in _word_positions(after)):
         return arguments
-    after = [*_respell_options(alias.options, options), *after[end:]]
-    if alias.later_arguments:
-        after = _as_options(alias.later_arguments, after)
+    after = [*_respell_options(alias, options), *after[end:]]
+    if alias.option_for_later_arguments:
+        after = _as_options(alias.option_for_later_arguments, after)
     return [*before, *alias.new.split(), *after]
 
 
@@ -95,9 +104,9 @@ def _word_positions(arguments: list[str], options_with_value: tuple[str, ...] = 
     return positions
 
 
-def _split_short_options(spellings: Mapping[str, str], argument: str) -> list[str]:
-    """Turn `-awn5` into `-a -w -n 5`, if `spellings` has all these options."""
-    known = {key.split()[0] for key in spellings}
+def _split_short_options(alias: Alias, argument: str) -> list[str]:
+    """Turn `-awn5` into `-a -w -n 5`, if the alias renames or drops all these options."""
+    known = {*alias.renamed_options, *alias.dropped_flags, *alias.dropped_options}
     if found := re.fullmatch("-([a-z]+)([0-9]*)", argument):
         options = [f"-{letter}" for letter in found[1]]
         if known.issuperset(options):
@@ -105,19 +114,19 @@ def _split_short_options(spellings: Mapping[str, str], argument: str) -> list[st
     return [argument]
 
 
-def _respell_options(spellings: Mapping[str, str], arguments: list[str]) -> list[str]:
-    dropped_with_value = {key.split()[0] for key in spellings if " " in key}
+def _respell_options(alias: Alias, arguments: list[str]) -> list[str]:
+    """Return the arguments with the alias's options renamed or dropped."""
     result = []
     remaining = iter(arguments)
     for argument in remaining:
         name, equals, value = argument.partition("=")
-        if name in dropped_with_value:
+        if name in alias.dropped_options:
             if not equals:
-                next(remaining, None)
-        elif name not in spellings:
+                next(remaining, None)  # The option's value is the next argument.
+        elif name in alias.renamed_options:
+            result.append(f"{alias.renamed_options[name]}{equals}{value}")
+        elif name not in alias.dropped_flags:
             result.append(argument)
-        elif spellings[name]:
-            result.append(f"{spellings[name]}{equals}{value}")
     return result
 
 

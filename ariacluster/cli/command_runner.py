@@ -23,7 +23,10 @@ SIGNALS = {signal.SIGINT: ExitCode.INTERRUPTED, signal.SIGTERM: ExitCode.TERMINA
 
 
 def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, debug: bool = False) -> int:
-    """Run `work` and return the exit code. Errors are printed as one sentence; tracebacks only with `debug`."""
+    """Run a command's coroutine in a new event loop, and return the exit code.
+
+    An error is printed as one sentence. The traceback of an unexpected error is printed only with `debug`.
+    """
 
     async def report_errors() -> int | None:
         try:
@@ -31,7 +34,7 @@ def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, de
         except AriaClusterError as error:
             output.problem(error)
             if error.code == "not_reached" and _in_main_thread():
-                exit_now(ExitCode.NOT_REACHED)  # `asyncio.run` would wait for a thread that hangs in DNS
+                exit_now(ExitCode.NOT_REACHED)  # `asyncio.run` would wait for a thread that hangs in a DNS lookup.
             return exit_code(error)
 
     try:
@@ -44,7 +47,7 @@ def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, de
         return ExitCode.DONE
     except Exception as error:
         if isinstance(error, typer.BadParameter | typer.Exit | typer.Abort):
-            raise  # typer prints these
+            raise  # Typer handles its own exceptions.
         if debug:
             for line in "".join(traceback.format_exception(error)).splitlines():
                 output.say(line, style="dim")
@@ -90,6 +93,7 @@ def unexpected(error: Exception) -> AriaClusterError:
 
 
 def _report_to() -> str:
+    """Return the end of the sentence that says where to report a bug: ` at URL` if the package names a tracker."""
     from importlib.metadata import metadata
 
     for entry in metadata("ariacluster").get_all("Project-URL", []):
@@ -115,6 +119,10 @@ async def connect(url_option: str | None, output: Output, *, sends_password: boo
 
 
 async def _find_url(url_option: str | None, output: Output, *, sends_secret: bool) -> str:
+    """Return the URL of the node to use: the configured one, else the one on this machine, else one found by mDNS.
+
+    With `sends_secret`, finding a node by mDNS raises `InvalidInput`, because anybody could pose as that node.
+    """
     try:
         if url := configured_url(url_option, os.environ):
             return url
@@ -135,4 +143,4 @@ async def _find_url(url_option: str | None, output: Output, *, sends_secret: boo
                 )
             output.note(f"No node on this machine. Using {node.name} at {node.url}.", style="dim")
             return node.url
-    return local  # the client's error message says what to do
+    return local  # No node was found. The request to this URL will fail with advice for the user.

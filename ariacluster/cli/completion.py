@@ -1,4 +1,4 @@
-"""The `autocompletion` callbacks that ask a node for names."""
+"""Shell completion: the `autocompletion` callbacks that ask a node for the names of downloads, nodes, tags and tokens."""
 
 import json
 import os
@@ -18,58 +18,68 @@ from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
 
 TIMEOUT_S = 0.5
-"""Seconds for a request, including DNS: completion must feel instant."""
+"""The time limit of a request in seconds, including DNS. It is short, because completion must feel instant."""
 
 MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 
 MAX_ITEMS = 200
-"""Number of tasks offered, the latest ones."""
+"""The maximum number of tasks that completion offers. The most recently changed ones are chosen."""
 
 _SAFE_WORD = re.compile(r"[\w.:=/@+,%~-]+")
-"""Words that need no quotes in any shell."""
+"""Matches a word that needs no quotes in any shell."""
 
 _UNSAFE_IN_DESCRIPTION = re.compile(r"[^\w .,=/@+%~-]")
-"""Typer's script for zsh evaluates descriptions and doesn't escape backslashes, so a file name could run a command."""
+"""Matches the characters that are replaced in the description of a completion.
+
+Typer's script for zsh evaluates descriptions and doesn't escape backslashes, so a file name could run a command.
+"""
 
 Completions = list[tuple[str, str]]
-"""Words with their descriptions. Typer keeps those that start with the typed text."""
+"""The words to offer, each with its description. Typer keeps those that start with the typed text."""
 
 
 def complete_tasks(ctx: typer.Context, incomplete: str) -> Completions:
-    """Return the tasks that allow the command: their ids, and once something is typed, also their names."""
-    if ctx.params.get("seeding"):
-        states = [TaskState.COMPLETED.value]
-    elif ctx.command.name in TRANSITIONS:
-        states = [state.value for state in TaskState if state in TRANSITIONS[ctx.command.name].sources]
-        states += [TaskState.COMPLETED.value] if ctx.command.name == "move" else []
-    elif ctx.command.name in ("edit", "watch"):
-        states = list(UNFINISHED_STATES)
-    elif ctx.command.name in ("copy", "verify", "share"):
-        states = [TaskState.COMPLETED.value]
-    else:
-        states = []
-    tasks = CompletionSource(ctx).tasks(states)
+    """Offer the tasks to which the command applies: their ids, and once something is typed, also their names."""
+    tasks = CompletionSource(ctx).tasks(_states_for(ctx))
     ids = [(task["id"], f"{task['status']}  {task['name']}") for task in tasks]
-    # A server chooses the name, which must not turn into an option.
+    # The download server chooses a task's name, so a name that looks like an option is not offered.
     names = [(task["name"], task["status"]) for task in tasks if incomplete and not task["name"].startswith("-")]
     return _safe([*ids, *names])
 
 
+def _states_for(ctx: typer.Context) -> list[str]:
+    """Return the states of the tasks to which the command being typed applies; empty if it applies to all."""
+    command = ctx.command.name
+    if ctx.params.get("seeding"):
+        return [TaskState.COMPLETED.value]
+    if command in TRANSITIONS:
+        states = [state.value for state in TaskState if state in TRANSITIONS[command].sources]
+        return [*states, TaskState.COMPLETED.value] if command == "move" else states
+    if command in ("edit", "watch"):
+        return list(UNFINISHED_STATES)
+    if command in ("copy", "verify", "share"):
+        return [TaskState.COMPLETED.value]
+    return []
+
+
 def complete_nodes(ctx: typer.Context) -> Completions:
+    """Offer the names of the nodes, each with its status."""
     return _safe((node["name"], node["status"]) for node in CompletionSource(ctx).nodes())
 
 
 def complete_tags(ctx: typer.Context) -> Completions:
+    """Offer the tags of the nodes as `KEY=VALUE`."""
     nodes = CompletionSource(ctx).nodes()
     return _safe((f"{key}={value}", f"tag of {node['name']}") for node in nodes for key, value in node["tags"].items())
 
 
 def complete_tokens(ctx: typer.Context) -> Completions:
+    """Offer the names of the API tokens, each with its scope."""
     return _safe((token["name"], token["scope"]) for token in CompletionSource(ctx).tokens())
 
 
 def _safe(completions: Iterable[tuple[str, str]]) -> Completions:
-    """Return each word once, without anything that a shell would interpret."""
+    """Return the completions without duplicates, and without anything that a shell would interpret."""
     safe = {word: _UNSAFE_IN_DESCRIPTION.sub("_", text) for word, text in completions if _SAFE_WORD.fullmatch(word)}
     return list(safe.items())
 
@@ -85,9 +95,11 @@ class CompletionSource:
             self._url, parent = parent.params.get("url"), parent.parent
 
     def nodes(self) -> list[dict[str, Any]]:
+        """Return the nodes as JSON objects; none if the request fails."""
         return self._list(routes.NODES)
 
     def tokens(self) -> list[dict[str, Any]]:
+        """Return the API tokens as JSON objects; none if the request fails."""
         return self._list(routes.TOKENS)
 
     def tasks(self, states: Sequence[str]) -> list[dict[str, Any]]:
@@ -115,7 +127,7 @@ class CompletionSource:
 
 
 def _get(url: str, path: str) -> Any:
-    import http.client  # it is slow to import, and most commands import this module
+    import http.client  # This import is slow, and most commands load this module without completing anything.
 
     if not (token := configured_token(os.environ)):
         url, token = local_nodes.owner_access(url)

@@ -58,7 +58,10 @@ async def listen() -> list[DiscoveredNode]:
 
 
 def choose(nodes: Sequence[DiscoveredNode]) -> list[DiscoveredNode]:
-    """Return the nodes to try, in this order. Raises `InvalidInput` if they belong to several clusters."""
+    """Return the discovered nodes to try, in order. Raises `InvalidInput` if they belong to several clusters.
+
+    Nodes that are in no cluster yet are used only if there are no others.
+    """
     members = [node for node in nodes if node.cluster_id] or list(nodes)
     clusters = {node.cluster_id or node.url: node for node in members}
     if len(clusters) > 1:

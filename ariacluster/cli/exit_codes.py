@@ -19,9 +19,9 @@ class ExitCode:
 
 
 def exit_now(code: int) -> NoReturn:
-    """End the process without the clean-up of Python.
+    """Flush the output and end the process at once, skipping the interpreter's clean-up.
 
-    That takes a fifth of the time of a short command, and waits for threads that are still resolving a host name.
+    The clean-up takes a fifth of the time of a short command, and waits for threads that are still resolving a host name.
     """
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError):

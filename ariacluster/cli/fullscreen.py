@@ -20,16 +20,16 @@ REDRAW_INTERVAL_S = 0.5
 
 QUIT_KEYS = frozenset(b"qQ")
 ESCAPE = b"\x1b"
-"""Quits only if it comes alone: the codes of arrow keys start with it, too."""
+"""The byte of the Escape key. It quits only if it arrives alone, because the codes of arrow keys start with it, too."""
 
 QUIT_HINT = "q: quit (downloads continue)"
 EXIT_MESSAGE = "Downloads continue in the background."
 
 Draw = Callable[[int, int], Sequence[Text]]
-"""Returns the lines for a width and height."""
+"""A function that gets the terminal's width and height, and returns the lines to show."""
 
 Feed = Callable[[asyncio.Event], Coroutine[None, None, None]]
-"""Receives updates and sets the event when there is something to draw."""
+"""A coroutine function that keeps a view's data up to date, and sets the given event when there is something new to draw."""
 
 
 async def show(output: Output, draw: Draw, feed: Feed) -> None:
@@ -60,7 +60,7 @@ async def show(output: Output, draw: Draw, feed: Feed) -> None:
 
 @contextlib.contextmanager
 def _reading_keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterator[None]:
-    """Read single keys without echo."""
+    """Read single keys without echo for the length of the block, and set both events when the user presses a quit key."""
     if not sys.stdin.isatty():
         yield
         return

@@ -40,8 +40,10 @@ SHELLS = ("bash", "zsh", "fish")
 
 
 class Entry(NamedTuple):
+    """A command in the program's help, and where to load it from."""
+
     module: str
-    """In `cli/commands`."""
+    """The name of the module in `cli/commands` that defines the command."""
     summary: str
     """The first paragraph of the command's help. It is repeated here, so that `--help` imports no command."""
 
@@ -52,7 +54,7 @@ SECTIONS = {
         "ls": Entry("ls_show_watch", "List the downloads."),
         "show": Entry("ls_show_watch", "Show the details of downloads, and where their files are."),
         "watch": Entry("ls_show_watch", "Show the progress of downloads until they finish."),
-        "get": Entry("get_share", "Save the files of downloads on this machine."),
+        "get": Entry("get", "Save the files of downloads on this machine."),
         "pause": Entry("change_tasks", "Pause downloads."),
         "resume": Entry("change_tasks", "Resume paused downloads."),
         "retry": Entry("change_tasks", "Try failed or canceled downloads again."),
@@ -62,7 +64,7 @@ SECTIONS = {
         "sync": Entry("sync", "Download what is new in folders and models."),
         "move": Entry("change_tasks", "Move downloads to another node."),
         "copy": Entry("change_tasks", "Copy finished downloads to another node."),
-        "share": Entry("get_share", "Create a link to a download, for a phone or another person."),
+        "share": Entry("share", "Create a link to a download, for a phone or another person."),
         "verify": Entry("verify", "Check that finished files are intact."),
         "relink": Entry("change_tasks", "Give a download a new link."),
         "login": Entry("change_tasks", "Give failed downloads a password, token or cookie."),
@@ -91,10 +93,10 @@ FIRST_PAGE = frozenset(
 
 
 class Program(GroupWithSuggestions):
-    """The top level, which accepts aliases and has a short help page."""
+    """The root command group, `ariacluster` itself. It accepts old spellings of commands and has a short help page."""
 
     lists_all = False
-    """Whether the help lists all commands."""
+    """Whether the help lists all commands, rather than only those in `FIRST_PAGE`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         return super().parse_args(ctx, expand(args))
@@ -121,7 +123,7 @@ class Program(GroupWithSuggestions):
 
 
 def _print_version(ctx: typer.Context, requested: bool) -> None:
-    if requested and not ctx.resilient_parsing:  # Completion parses the line, too.
+    if requested and not ctx.resilient_parsing:  # Shell completion also parses the line, and must print no version.
         from ariacluster import __version__
 
         typer.echo(f"ariacluster {__version__}")
@@ -163,7 +165,7 @@ def common(
 
 
 def build(*, lists_all: bool = False) -> TyperGroup:
-    """Return the whole command line. `lists_all`: its help lists all commands."""
+    """Return the root command with all commands attached. With `lists_all`, its help also lists the rarely used ones."""
     app = program()
     app.callback(cls=Program, invoke_without_command=True, epilog=example_text(EXAMPLES))(common)
     root = typer.main.get_group(app)
@@ -193,7 +195,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     elif arguments[:1] == ["help"]:
         arguments = [*arguments[1:], "--help"]
     if COMPLETION_VARIABLE in os.environ:
-        typer.main.get_install_completion_arguments()  # Typer registers its shells only when it creates these options
+        typer.main.get_install_completion_arguments()  # Typer registers its shells only as a side effect of this call.
         if "COMP_WORDS" in os.environ:
             _rejoin_bash_words()
     try:

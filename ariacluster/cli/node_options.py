@@ -51,7 +51,10 @@ SECTIONS: dict[str, dict[str, str | None]] = {
     "HTTPS": {"tls_cert": "FILE", "tls_key": "FILE", "tls_port": "PORT"},
     "Log": {"log_level": "LEVEL", "log_format": "FORMAT"},
 }
-"""The sections of the help. Each setting has the placeholder of its value; a switch has none."""
+"""The node's settings, grouped by the section of the help that lists them.
+
+Each setting maps to the placeholder for its value, such as `PORT`, or to None if it is an on/off switch.
+"""
 
 ConfigOption = Annotated[
     Path | None,
@@ -94,6 +97,7 @@ def as_arguments(options: dict[str, Any]) -> list[str]:
 
 
 def _parameters(shown: Collection[str]) -> Iterator[inspect.Parameter]:
+    """Yield a Typer parameter for each setting, and a hidden one for each former name of a setting."""
     defaults = node_settings.Settings()
     for title, section in SECTIONS.items():
         for name, placeholder in section.items():

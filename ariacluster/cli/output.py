@@ -27,7 +27,7 @@ TOKEN_ADVICE = (
 
 
 def exit_code(error: AriaClusterError) -> int:
-    """Return the exit code for an error."""
+    """Return the exit code for an error. Scripts can tell an unreachable node and a missing leader from other failures."""
     if error.code == "not_reached":
         return ExitCode.NOT_REACHED
     return ExitCode.NO_LEADER if isinstance(error, NoLeader) else ExitCode.FAILED
@@ -41,27 +41,34 @@ class Output:
         self.out = out or sys.stdout
         self.err = err or sys.stderr
         self.arguments: dict[str, str] = {}
-        """The options of the command that runs, by their fields in the API."""
+        """The options of the running command, keyed by their field in the API: `{"deliver_to": "--deliver-to"}`.
+
+        An error about a field can then name the option that the user has typed.
+        """
 
     @property
     def for_people(self) -> bool:
+        """Whether the output format is text and tables, rather than JSON for scripts."""
         return self.format == "table"
 
     @cached_property
     def console(self) -> Console:
+        """The rich console that prints to `out`."""
         return _console(self.out)
 
     @cached_property
     def err_console(self) -> Console:
+        """The rich console that prints to `err`."""
         return _console(self.err)
 
     @property
     def live(self) -> bool:
-        """Whether lines can be redrawn: not in a pipe or on a dumb terminal."""
+        """Whether progress can be redrawn in place. It can't with JSON output, in a pipe or on a dumb terminal."""
         return self.for_people and self.console.is_terminal and not self.console.is_dumb_terminal
 
     @property
     def width(self) -> int:
+        """The width of `out` in terminal cells. A pipe or file has `PIPE_WIDTH`."""
         return self.console.width
 
     def lines(self, lines: Iterable[Text]) -> None:
@@ -78,7 +85,8 @@ class Output:
     def document(self, value: Any) -> None:
         """Print the result as one JSON document or, with ndjson, one line per item."""
         if self.format == "ndjson":
-            for item in value if isinstance(value, list) else [value]:
+            items = value if isinstance(value, list) else [value]
+            for item in items:
                 self.record(item)
         else:
             self._write(self.out, msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
@@ -93,7 +101,7 @@ class Output:
             self.say(sentence, style=style)
 
     def say(self, sentence: str, *, style: str = "") -> None:
-        """Print to `err`, for people and scripts."""
+        """Print a sentence to `err`, whatever the output format is."""
         _print_wrapped(self.err_console, Text(plain(sentence), style=style))
         self.err.flush()
 
@@ -104,13 +112,16 @@ class Output:
         about: dict[str, str] | None = None,
         arguments: Mapping[str, str] | None = None,
     ) -> None:
-        """Print an error as a red line or as a problem document (RFC 9457).
+        """Print an error to `err`: a red line for people, or a problem document (RFC 9457) for scripts.
 
-        `about`: what it concerns, e.g. the URL. `arguments`: options whose names differ from their fields in the API.
+        Args:
+            error: The error to print.
+            about: What the error concerns, such as `{"url": …}`.
+            arguments: The option for each API field whose name differs from it, such as `{"headers": "--header"}`.
         """
         about = {key: hide_secrets(value) for key, value in (about or {}).items()}
         if not self.for_people:
-            # Arguments may contain bytes that are not UTF-8; JSON may not.
+            # Command line arguments may contain bytes that are not UTF-8, which JSON can't hold.
             subject = {key: value.encode(errors="backslashreplace").decode() for key, value in about.items()}
             self._write(
                 self.err,
@@ -137,7 +148,8 @@ class Output:
 
 
 def _print_wrapped(console: Console, text: Text) -> None:
-    for line in [text] if console.width == PIPE_WIDTH else wrap_words(text, console.width):
+    lines = [text] if console.width == PIPE_WIDTH else wrap_words(text, console.width)
+    for line in lines:
         console.print(line, soft_wrap=True)
 
 

@@ -37,20 +37,29 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import TaskResource
 
 SMOOTHING = 0.25
-"""Weight of the newest speed in the average used for the time left: single values fluctuate too much."""
+"""The weight of the newest speed in the moving average from which the time left is estimated.
+
+Single speeds fluctuate too much for that.
+"""
 
 MIN_NAME, MIN_BAR, MAX_BAR = 12, 8, 32
 MIN_GROUP_NAME = 4
-FINISHED_NAME, FINISHED_NODE = 60, 20
-"""Maximum width of the name and of the node (with its spacing) in the line of a finished task."""
+"""The fewest cells to which a group's name is shortened in order to keep its count of files."""
+
+FINISHED_NAME = 60
+"""The maximum width of the name in the line of a finished task."""
+
+FINISHED_NODE = 20
+"""The width that the line of a finished task reserves for its node, including the spacing."""
 
 MAX_IDS = 3
-"""Number of task ids that the final message repeats."""
+"""The maximum number of task ids in the `watch` command that is suggested after Ctrl-C."""
 
 ORDER = {"downloading": 0, "delivering": 1, "completed": 1, "queued": 2, "paused": 3, "pending": 4}
+"""The rank of each state among the progress lines; the lowest is at the top."""
 
 Document = Callable[[list[TaskResource]], object]
-"""Turns the finished tasks into the result for `-o json`."""
+"""A function that turns the finished tasks into the result for `-o json`."""
 
 
 def view_for(output: Output) -> View:
@@ -61,7 +70,7 @@ def view_for(output: Output) -> View:
 
 
 class _PrintedNotes:
-    """Remembers the sentences that were printed. Many downloads may wait for the same node."""
+    """Remembers the printed notes, so that each appears once although many downloads may wait for the same node."""
 
     def __init__(self) -> None:
         self._printed: set[str] = set()
@@ -73,8 +82,8 @@ class _PrintedNotes:
         return new
 
 
-class RecordsView:
-    """For scripts: prints each change with ndjson, nothing with json."""
+class RecordsView(View):
+    """The progress view for scripts. It prints each change with `-o ndjson`, and nothing with `-o json`."""
 
     def __init__(self, output: Output) -> None:
         self._output = output
@@ -97,7 +106,7 @@ class RecordsView:
 
 
 class LinesView(RecordsView):
-    """For pipes and logs: prints one line per change."""
+    """The progress view for pipes and logs, which prints one line per change."""
 
     def __init__(self, output: Output) -> None:
         super().__init__(output)
@@ -122,13 +131,16 @@ class LinesView(RecordsView):
         self._output.sentence(Text(f"{task.id}  - removed      {plain(task.name)}"))
 
     def draw(self, watch: Watch, problem: str) -> None:
-        if bool(problem) != bool(self._problem) or (problem != self._problem and problem == to_text(NO_FAILOVER)):
+        has_connection_changed = bool(problem) != bool(self._problem)
+        # During an outage, only the one reason that the user can do something about is worth another line.
+        is_newly_refused = problem != self._problem and problem == to_text(NO_FAILOVER)
+        if has_connection_changed or is_newly_refused:
             self._output.note(f"reconnecting… {problem}" if problem else "connected again")
         self._problem = problem
 
 
-class LiveView:
-    """For terminals: finished tasks scroll up as lines; unfinished ones are redrawn below."""
+class LiveView(View):
+    """The progress view for terminals. Finished tasks scroll up as lines, and unfinished ones are redrawn below them."""
 
     def __init__(self, output: Output) -> None:
         self._output = output
@@ -165,7 +177,7 @@ class LiveView:
             for note in kept_notes(task):
                 self._output.sentence(Text(plain(f"! {note}"), style="yellow"))
         else:
-            # The task's row has no room for the whole reason.
+            # Obstacles get lines of their own, because the task's row has no room for the whole reason.
             for line in self._printed_notes.take_new(obstacles(task)):
                 self._output.sentence(Text(plain(f"! {line}"), style="yellow"))
 
@@ -206,7 +218,7 @@ def unfinished_lines(
 
 
 def finished_lines(task: TaskResource, width: int) -> list[Text]:
-    """Return the result of a finished task."""
+    """Return the lines for a finished task: its name with size, duration and node, or with the reason for its failure."""
     icon = TASK_ICONS.get(task.status, UNKNOWN_ICON)
     if task.status == "completed":
         took = units.format_duration((task.updated_at - task.created_at).total_seconds())
@@ -225,20 +237,23 @@ def finished_lines(task: TaskResource, width: int) -> list[Text]:
 
 
 def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], width: int, redraws: int) -> list[Text]:
-    """Return a line per task, shorter than `width` cells. `task_speeds`: average speeds, for the time left."""
+    """Return a progress line for each task, shorter than `width` cells.
+
+    `task_speeds` has the average speed by task id, for the time left. `redraws` counts the frames, to animate the bars of
+    unknown sizes.
+    """
     gap = "  " if width >= 100 else " "
     widths = _number_widths(tasks, width, gap)
     names = max([cell_len(plain(title(task))) for task in tasks], default=MIN_NAME)
     left = max(MIN_NAME, _space_for_name_and_bar(width, widths, gap))
-    # The title of a group has its count of files, which says more than a longer bar.
+    # The title of a group has its count of files, which tells the user more than a longer bar would.
     min_bar = MIN_BAR if any(task.group for task in tasks) else max(MIN_BAR, left * 2 // 5)
     name_width = max(MIN_NAME, min(names, left - min_bar))
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
-        icon = TASK_ICONS.get(
-            "delivering" if task.delivering and task.status == "completed" else task.status, UNKNOWN_ICON
-        )
+        shown_status = "delivering" if task.delivering and task.status == "completed" else task.status
+        icon = TASK_ICONS.get(shown_status, UNKNOWN_ICON)
         name = _fitting_title(task, name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
@@ -288,6 +303,7 @@ def _bar(task: TaskResource, width: int, redraws: int) -> Text:
 
 
 def _numbers(task: TaskResource, average_speed: float) -> dict[str, Cell]:
+    """Return the cells after a task's progress bar, by the name of their column."""
     left = task.total_bytes - task.completed_bytes
     total = known_size(task)
     time_left = units.format_time_left(left / average_speed) if total and average_speed >= 1 else ""
@@ -301,6 +317,7 @@ def _numbers(task: TaskResource, average_speed: float) -> dict[str, Cell]:
 
 
 def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[str, float], width: int) -> Text:
+    """Return the line below the progress bars, with the totals of all watched tasks."""
     tasks = watch.tasks.values()
     failed = sum(task.status == "failed" for task in tasks)
     speed = sum(task.download_speed for task in unfinished)
@@ -326,6 +343,7 @@ def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[s
 
 
 def _summary(watch: Watch, seconds: float) -> Text:
+    """Return the final line after several tasks: how many have ended in each state, their size, and the time taken."""
     states = [task.status for task in watch.tasks.values() if task.id not in watch.gone]
     text = Text(units.plural(len(watch.tasks), "download"), style="bold").append(": ", style="bold")
     parts = []
@@ -365,7 +383,11 @@ async def watch_tasks(
     document: Document = list,
     targets: Mapping[str, str] | None = None,
 ) -> int:
-    """Follow `tasks` until they finish and return the exit code. `targets`: see `Watch`."""
+    """Show the progress of `tasks` until they finish, and return the exit code.
+
+    `targets` has the `deliver_to` that the user has requested, by task id. Such a task counts as finished only when its files
+    are there.
+    """
     return await _watch(invocation, client, Watch(client, tasks, targets=targets), document)
 
 

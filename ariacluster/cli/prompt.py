@@ -32,6 +32,7 @@ def confirm_or_exit(output: Output, sentences: Sequence[str], question: str, yes
 
 
 def can_ask(output: Output) -> bool:
+    """Return whether a person can answer questions: the output is not JSON, and stdin is a terminal."""
     return output.for_people and sys.stdin.isatty()
 
 
@@ -57,7 +58,7 @@ def choose(output: Output, question: str, choices: Sequence[str]) -> int:
 
 def _read_answer(question: str) -> str:
     """Ask on stderr, and return the line that the user enters."""
-    # Blocking the event loop is fine: nothing else runs.
+    # Blocking the event loop is fine, because nothing else runs during a question.
     with _interruptible():
         sys.stderr.write(wrapped_for(sys.stderr, question.rstrip()) + " ")
         sys.stderr.flush()
@@ -72,7 +73,7 @@ def _read_answer(question: str) -> str:
 
 
 def ask_secret(prompt: str) -> str:
-    """Ask without showing the input. Without a terminal, read a line from stdin."""
+    """Ask for a password or token without showing the input. Without a terminal, read a line from stdin."""
     with _interruptible(), suppress(EOFError):
         return getpass.getpass(prompt) if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
     raise typer.Exit(ExitCode.FAILED)
@@ -80,7 +81,7 @@ def ask_secret(prompt: str) -> str:
 
 @contextmanager
 def _interruptible() -> Iterator[None]:
-    """Let Ctrl-C interrupt `readline`: the handler of the blocked event loop can't."""
+    """Let Ctrl-C interrupt a blocking read of stdin. The event loop's signal handler can't run while the loop is blocked."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

@@ -1,4 +1,4 @@
-"""Make untrusted text safe to print; ASCII fallbacks."""
+"""Make untrusted text safe to print, fit it to a width, and replace symbols on terminals that know only ASCII."""
 
 import codecs
 import re
@@ -9,20 +9,28 @@ from collections.abc import Iterable
 from rich.cells import cell_len, set_cell_size
 
 _JOINERS = {"\u200c": ("Lo", "Lm"), "\u200d": ("So", "Sk", "Mn")}
-"""Invisible joiners, and the Unicode categories they may follow: Persian needs the first, emoji the second. Elsewhere they
-would hide text, and terminals disagree about the width."""
+"""The zero-width non-joiner and joiner, each with the Unicode categories of the characters that it may follow.
+
+Persian needs the first, and emoji need the second. Elsewhere they would hide text, and terminals disagree about their width.
+"""
 
 _UNSAFE = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-"""Unicode categories that are invisible but affect the terminal: control and format characters (bidirectional overrides,
-for example), surrogates, line and paragraph separators."""
+"""The Unicode categories of characters that are invisible but affect the terminal.
+
+These are control and format characters (bidirectional overrides, for example), surrogates, and line and paragraph separators.
+"""
 
 _SUSPECT = re.compile(r"[^ -~]")
+"""Matches any character that is not printable ASCII."""
 
 _TYPED_PASSWORD = re.compile(r"((?<![^\s/'(=])[^\s/:@]{1,100}+:)(?!/|[0-9]{1,5}/)\S{1,200}@")
-"""Also matches in an invalid link: one without a scheme, or with `#` or `/` in its password."""
+"""Matches `USER:PASSWORD@` in a link that the user has typed. The group is `USER:`.
+
+It also matches in an invalid link: one without a scheme, or with `#` or `/` in its password.
+"""
 
 MAX_MARKS = 4
-"""Combining marks in a row that real scripts need; more of them would cover the lines above."""
+"""The most combining marks in a row that are printed. Real writing systems need no more, and more would cover other lines."""
 
 MAX_CLUSTER = 16
 """Maximum code points per grapheme cluster: a little more than the longest emoji has."""
@@ -47,7 +55,7 @@ def plain(text: str) -> str:
 
 def hide_secrets(text: str) -> str:
     """Return an error message without the passwords and tokens of the links in it."""
-    from ariacluster.credential_detection import redact_message  # `--help` doesn't need it
+    from ariacluster.credential_detection import redact_message  # This import would slow down `--help`.
 
     return redact_message(_TYPED_PASSWORD.sub(r"\1***@", text))
 
@@ -66,7 +74,7 @@ def json_safe(encoded: str, *, ascii_only: bool = False) -> str:
 
 
 def elide(text: str, width: int) -> str:
-    """Return `plain(text)` shortened to `width` cells in the middle: names differ at their start and end."""
+    """Return `plain(text)` shortened to `width` cells with `…` in the middle, because names differ at their start and end."""
     safe = plain(text)
     if cell_len(safe) <= width:
         return safe
@@ -76,7 +84,8 @@ def elide(text: str, width: int) -> str:
     head = _fitting(clusters, width // 2)
     tail = _fitting(reversed(clusters), width - 1 - sum(map(cell_len, head)))
     while cell_len(shown := "".join([*head, "…", *reversed(tail)])) > width:
-        (tail or head).pop()  # some clusters are wider together, e.g. a skin tone before a variation selector
+        # Some clusters are wider side by side than alone, such as a skin tone before a variation selector.
+        (tail or head).pop()
     return shown
 
 
@@ -89,7 +98,7 @@ def truncate(sentence: str, width: int) -> str:
 
 
 def _fitting(clusters: Iterable[str], width: int) -> list[str]:
-    """Return the first clusters that fit in `width` cells."""
+    """Return as many grapheme clusters from the start as fit in `width` cells."""
     taken = []
     for cluster in clusters:
         width -= cell_len(cluster)
@@ -122,7 +131,10 @@ ASCII_FALLBACKS = {
     "▁": "_", "▂": ".", "▃": ".", "▄": "-", "▅": "-", "▆": "=", "▇": "=",
     "╭": "+", "╮": "+", "╰": "+", "╯": "+", "’": "'", "‘": "'", "“": '"', "”": '"', "–": "-", "—": "-",
 }  # fmt: skip
-"""For the symbols of this program; other characters become question marks of the same width."""
+"""The ASCII replacement for each symbol that this program prints, for terminals that can't encode it.
+
+Other characters become question marks of the same width.
+"""
 
 
 def _replace(error: UnicodeError) -> tuple[str, int]:

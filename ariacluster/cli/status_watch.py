@@ -32,35 +32,39 @@ from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Su
 from ariacluster.protocol.task_resources import TaskResource
 
 HISTORY_LENGTH = 300
-"""Seconds of speed history: more than a terminal is wide."""
+"""The number of speeds that a graph keeps, one per second. That is more than a terminal is wide."""
 
 MAX_DOWNLOADS = 30
-"""Number of downloads shown, the fastest ones."""
+"""The maximum number of downloads on the screen. The node reports the fastest ones."""
 
 MAX_EVENTS = 20
-"""Number of events kept."""
+"""The number of latest history events that are kept for the screen."""
 
 SMOOTHING = 0.3
 """Weight of the newest speed in the average used for the time left."""
 
 
 class DashboardState:
-    """The latest known state of the cluster. `problem`: why the connection is lost, or empty."""
+    """Everything that `status --watch` shows: the latest known state of the cluster, and the history of its speeds."""
 
     def __init__(self, status: StatusResource, nodes: Sequence[NodeResource], events: Sequence[HistoryEntry]) -> None:
         self.status = status
         self.nodes = {node.id: node for node in nodes}
         self.events: deque[HistoryEntry] = deque(sorted(events, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
         self.top: list[TaskResource] = []
+        """The fastest downloads, in the order in which they were added."""
         self.stale = False
+        """Whether the connected node may be behind its cluster."""
         self.problem = ""
+        """Why the connection is lost, or empty while it works."""
         self.speeds: deque[float] = deque(maxlen=HISTORY_LENGTH)
         self.node_speeds: dict[str, deque[float]] = {}
         self.task_speeds: dict[str, float] = {}
         self.redraws = 0
+        """The number of frames drawn so far, which drives the animations."""
 
     def apply(self, frame: Frame | Disconnected) -> None:
-        """Apply an event."""
+        """Update the state from one frame of the event stream."""
         match frame:
             case Disconnected():
                 self.problem = to_text(frame.reason)
@@ -68,14 +72,14 @@ class DashboardState:
                 self.problem = ""
             case Summary():
                 self.status, self.stale = frame.status, frame.stale
-                # A stable order: lines that change places every second can't be read.
+                # The tasks are not sorted by speed, because lines that change places every second can't be read.
                 self.top = sorted(frame.top, key=lambda task: (task.created_at, task.id))
                 self.task_speeds = {task.id: self._smooth_speed(task) for task in frame.top}
             case Nodes():
                 before = {} if frame.whole else self.nodes
                 for reported in frame.nodes:
                     known = msgspec.to_builtins(before[reported["id"]]) if reported["id"] in before else {}
-                    # A partial update of an unknown node: the next frame has all its fields.
+                    # A partial update of an unknown node is skipped. The next frame has all its fields.
                     with contextlib.suppress(msgspec.ValidationError):
                         before = {**before, reported["id"]: msgspec.convert({**known, **reported}, NodeResource)}
                 self.nodes = {node_id: node for node_id, node in before.items() if node_id not in frame.gone}
@@ -96,13 +100,13 @@ class DashboardState:
 
 
 async def load_dashboard(client: NodeClient) -> DashboardState:
-    """Request the initial state."""
+    """Request the status, the nodes and the latest events, with which the dashboard starts."""
     status, nodes = await client.status(), await client.nodes()
     return DashboardState(status, nodes, await client.history(limit=MAX_EVENTS))
 
 
 async def keep_updated(state: DashboardState, client: NodeClient, changed: asyncio.Event) -> None:
-    """Apply events to the state, forever. Raises `Unauthorized`."""
+    """Apply the cluster's events to `state` and set `changed` after each, until canceled. Raises `Unauthorized`."""
     async with EventStream(
         node_urls(client.url, list(state.nodes.values())),
         topics=("summary", "nodes", "history"),
@@ -127,15 +131,18 @@ _COLUMNS = [
 
 NODE_SPARKLINE_WIDTH = 16
 MIN_EVENTS = 3
-"""Rows for events, if there is space."""
+"""The number of rows that are reserved for events, if the terminal is high enough."""
 
 
 def draw(state: DashboardState, width: int, height: int) -> list[Text]:
-    """Return at most `height` lines of at most `width` cells. Events shrink first, then downloads, then nodes."""
+    """Return the whole screen in at most `height` lines of at most `width` cells.
+
+    If it doesn't fit, the list of events shrinks first, then that of downloads, then that of nodes.
+    """
     top = [*header_lines(state.status, list(state.nodes.values()), width), _speeds(state, width)]
     tasks = [*task_count_lines(state.status, width), *_problems(state, width)]
     foot = [_footer(state, width)]
-    free = height - len(top) - len(tasks) - len(foot) - 3  # an empty line between the parts
+    free = height - len(top) - len(tasks) - len(foot) - 3  # Three empty lines separate the parts.
     nodes = _nodes(state, width)
     nodes = _truncate(nodes, max(4, free // 2 if state.top else free - MIN_EVENTS), "node")
     free -= len(nodes)
@@ -203,6 +210,7 @@ def _nodes(state: DashboardState, width: int) -> list[Text]:
 
 
 def _truncate(lines: list[Text], max_lines: int, noun: str) -> list[Text]:
+    """Return at most `max_lines` lines. If some are left out, the last line says how many."""
     if len(lines) <= max_lines:
         return lines
     return [

@@ -26,11 +26,14 @@ SYNONYMS = {
     "nodes": "node",
     "trust": "login",
 }
-"""Commands of other programs, and their names here."""
+"""Command names that users know from other programs, each with the matching command of this program."""
 
 
 def suggest(ctx: Any, word: str) -> list[str]:
-    """Return the commands with this or a similar name. Those in the group of `ctx` hide the others."""
+    """Return the full commands whose last word is the same as or similar to the unknown `word`.
+
+    Commands in the group that the user has typed, such as `node`, are preferred to those of other groups.
+    """
     root = ctx.find_root()
     if "://" in word or word.startswith("magnet:"):
         return [f"{root.command_path} add URL"]
@@ -47,6 +50,7 @@ def suggest(ctx: Any, word: str) -> list[str]:
 
 
 def _paths(group: Any, path: str) -> Iterator[str]:
+    """Yield the full name of each command and subcommand of a group, such as `ariacluster node drain`."""
     for name, command in getattr(group, "commands", {}).items():
         yield f"{path} {name}"
         yield from _paths(getattr(command, "command", command), f"{path} {name}")

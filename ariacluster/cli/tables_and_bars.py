@@ -1,4 +1,4 @@
-"""Tables, bars, sparklines, status icons."""
+"""Building blocks of the terminal output: tables, progress bars, sparklines and status icons."""
 
 from collections.abc import Sequence
 from itertools import zip_longest
@@ -22,13 +22,15 @@ class Cell(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column of a table. If the table is too wide, columns with a `min_width` wrap, and columns with a `priority` are
-    dropped, the lowest first."""
+    """A column of a table, and how it gives way if the table is too wide."""
 
     title: str = ""
     right: bool = False
+    """Whether the cells are aligned to the right."""
     min_width: int | None = None
+    """The width down to which the column may shrink by wrapping its text. None if it never shrinks."""
     priority: int | None = None
+    """The column's importance: columns with the lowest priority are dropped first. None if it is never dropped."""
 
 
 Row = Sequence[Cell | Text]
@@ -43,7 +45,7 @@ def table(
     gap: str = GAP,
     notes: Sequence[Cell] = (),
 ) -> list[Text]:
-    """Return a title line and the rows, each at most `width` cells wide. `notes`: a sentence below each row."""
+    """Return a title line and the rows, each at most `width` cells wide. `notes` has a sentence to print below each row."""
     shown = [i for i in range(len(columns)) if titles or any(_cell_width(row[i]) for row in rows)]
     natural = {
         i: max([cell_len(columns[i].title) if titles else 0, *(_cell_width(row[i]) for row in rows)], default=0)
@@ -71,6 +73,7 @@ def _cell_width(cell: Cell | Text) -> int:
 
 
 def _min_total_width(minimums: dict[int, int], gap: str, natural: dict[int, int]) -> int:
+    """Return the width of the table if every column shrinks as far as it may. Both dicts are by column index."""
     return sum(min(minimums[i], natural[i]) for i in minimums) + len(gap) * max(0, len(minimums) - 1)
 
 
@@ -90,7 +93,7 @@ def _shrink(widths: dict[int, int], columns: Sequence[Column], available: int) -
 
 
 def _wrap(row: Row, widths: dict[int, int]) -> list[Row]:
-    """Split a row into as many as its longest text needs."""
+    """Split a row into several rows, so that each cell's text fits the width of its column."""
 
     def parts(cell: Cell | Text, width: int | None) -> Row:
         if isinstance(cell, Text) or width is None or _cell_width(cell) <= width:
@@ -152,10 +155,12 @@ def flow(pieces: Sequence[Text], width: int, *, indent: int = 0, gap: str = "   
 
 
 _MEASURE = Console(width=80, markup=False, emoji=False, highlight=False)
-"""Rich needs a console to wrap lines; nothing is printed to it."""
+"""A console that rich needs in order to wrap lines. Nothing is printed to it."""
 
 
 class Icon(NamedTuple):
+    """A one-character symbol for a state, with its rich style."""
+
     symbol: str
     style: str
 
@@ -182,23 +187,25 @@ NODE_ICONS = {
 }
 
 UNKNOWN_ICON = Icon("?", "magenta")
-"""For states that only a newer version knows."""
+"""The icon for a state that this version doesn't know, from a node of a newer version."""
 
 LEADER = "★"
 
 
 def task_state(state: str) -> Cell:
+    """Return a table cell with the icon and name of a task's state, such as `✓ completed`."""
     icon = TASK_ICONS.get(state, UNKNOWN_ICON)
     return Cell(f"{icon.symbol} {state}", icon.style)
 
 
 def node_state(state: str) -> Cell:
+    """Return a table cell with the icon and name of a node's state, such as `● online`."""
     icon = NODE_ICONS.get(state, UNKNOWN_ICON)
     return Cell(f"{icon.symbol} {state}", icon.style)
 
 
 def bar(share: float, width: int, *, style: str = "blue") -> Text:
-    """Return a progress bar; `share` is from 0 to 1. Thick and thin lines, so that it works without colors."""
+    """Return a progress bar for a `share` from 0 to 1. The filled part is thicker, so that it shows without colors."""
     halves = round(max(0.0, min(share, 1.0)) * width * 2)
     text = Text("━" * (halves // 2), style=style)
     if halves % 2:
@@ -233,7 +240,10 @@ def sparkline(values: Sequence[float], width: int, *, style: str = "cyan") -> Te
 
 
 def slots(used: int, total: int, *, width: int = 8) -> Text:
-    """Return the slots in use: one mark per slot, or `width` marks in proportion if there are more."""
+    """Return a gauge of a node's download slots in use, such as `▰▰▱▱ 2/4`.
+
+    It has one mark per slot. If there are more slots than `width`, it has `width` marks that are filled in proportion.
+    """
     marks = total if 0 < total <= width else width
     full = min(marks, -(-used * marks // total)) if total > 0 else 0
     style = "yellow" if total and used >= total else "green"

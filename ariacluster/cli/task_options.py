@@ -40,14 +40,17 @@ ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_
     "sync_every": "--every",
     "sync_replaces": "--replace",
 }
-"""Fields of a task in the API, and their command line options."""
+"""The command line option for each field of a task in the API, so that an error can name what the user has typed."""
 
 
 async def node_on_this_machine(client: "NodeClient", hint: str = "--deliver-to") -> str:
-    """Return the id of the node that `--deliver-to here` means. It may not be the one that the client talks to."""
+    """Return the id of the node on this machine, which `--deliver-to here` means. The client may talk to another node.
+
+    Raises a usage error about the option `hint` if there is no such node, or several.
+    """
     from ariacluster.protocol.allowed_networks import is_this_machine
 
-    # Another machine may have got the address of an offline node since.
+    # An offline node's address may have passed to this machine since, so such a node must also have this machine's name.
     own = [
         node
         for node in await client.nodes()
@@ -166,7 +169,10 @@ def states_of(values: Iterable[str]) -> list[str]:
 
 
 def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, search: str | None) -> TaskFilter:
-    """Return the filter of these options. A blank one is an error: an unset shell variable must not select all tasks."""
+    """Build the task filter from the options `--status`, `--node`, `--tag` and `--search`.
+
+    A blank value is an error, because an unset shell variable must not select all tasks.
+    """
     tags = [part for value in tag or [] for part in value.split(",")]
     given = [("--node", node), ("--search", search), *(("--tag", tag) for tag in tags)]
     for option, value in given:

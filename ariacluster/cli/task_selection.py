@@ -1,4 +1,4 @@
-"""Find the tasks that the user selects by name or by a filter, run a command on each, and choose those that a list shows."""
+"""Find the tasks that the user selects by name or by a filter, and run a command on each of them."""
 
 import inspect
 import re
@@ -36,7 +36,7 @@ T = TypeVar("T")
 NAMES_OR_FILTER = "Give either names or a filter, not both."
 
 MAX_CANDIDATES = 5
-"""Tasks that the error for an ambiguous name lists."""
+"""The maximum number of tasks that the error for an ambiguous name lists."""
 
 _RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
 
@@ -45,7 +45,7 @@ _BY_RELEVANCE: list[tuple[Sequence[str], str]] = [
     ([state for state in UNFINISHED_STATES if state not in _RUNNING], "created"),
     (sorted(FINAL), "-updated"),
 ]
-"""States, and the sort key within them."""
+"""The default order of a task list: groups of states, the most relevant first, each with its sort key."""
 
 
 NamesArgument = Annotated[
@@ -62,9 +62,9 @@ class Selection(NamedTuple):
     """The downloads that a command is about."""
 
     names: list[str]
-    """Names and ids as they were typed; empty with a filter."""
+    """The names and ids as the user has typed them; empty if the user has given a filter."""
     matching: TaskFilter
-    """Applies if there are no names."""
+    """The filter from options such as `--status`. It applies only if there are no names."""
 
     @property
     def is_single(self) -> bool:
@@ -73,7 +73,11 @@ class Selection(NamedTuple):
 
 
 def with_selection(*, default_is_all: bool = False, not_both: str = NAMES_OR_FILTER) -> Callable[[Work], Work]:
-    """Give a command `work(invocation, selection, …)` the names and the filter options that make up its `Selection`."""
+    """Return a decorator that adds the NAME argument and the filter options to a command, and passes them as a `Selection`.
+
+    The command's signature is `work(invocation, selection, …)`. With `default_is_all`, giving neither names nor a filter
+    selects all tasks. `not_both` is the error text for giving both.
+    """
 
     def decorate(work: Work) -> Work:
         async def run(
@@ -120,13 +124,21 @@ async def select(
     skipped: str = "",
     yes: bool = False,
 ) -> dict[str, str]:
-    """Return the ids of the selected tasks, each with the name that an error gives it.
+    """Return the ids of the selected tasks, each with the name to use in an error message about it.
 
-    A filter selects only tasks to which the command `applies`, and then asks the `question`, in which `{}` stands for
-    them. `skipped` is a note of that form about the others. `needs_files`: see `resolve_name`.
+    Args:
+        output: Where notes and the question are printed.
+        client: The connection to the node.
+        selection: The names or the filter that the user has given.
+        applies: Says whether the command applies to a task. A filter selects only such tasks; names are not checked.
+        needs_files: Whether an ambiguous name prefers the tasks that have files or will get them.
+        question: What to ask before a filter's tasks are used. `{}` stands for a phrase such as `3 downloads (failed)`.
+        skipped: A note about the matching tasks to which the command doesn't apply. `{}` stands for `2 downloads`.
+        yes: Whether to skip the question.
     """
     if selection.names:
-        # Resolve all names first: once a task is removed, an ambiguous name would mean the other one.
+        # All names are resolved before the command runs. After `rm` has removed one of two tasks with the same name,
+        # that name would select the other task.
         refs = read_references(selection.names)
         return {await resolve_name(client, ref, needs_files=needs_files): ref for ref in refs}
     found, skipped_count = {}, 0
@@ -158,7 +170,8 @@ async def for_each(
 ) -> tuple[list[T], int]:
     """Run a command on each task from `select`, and return the results and the exit code.
 
-    An error doesn't stop the rest, unless no node or no leader is reachable. `arguments`: see `Output.problem`.
+    An error is printed and doesn't stop the rest, unless no node or no leader is reachable. `arguments` maps fields of the API
+    to their options, for the error messages.
     """
     results = []
     code: int = ExitCode.DONE
@@ -204,11 +217,13 @@ def read_references(arguments: Iterable[str]) -> list[str]:
 
 
 async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = False) -> str:
-    """Return the id of the task with this name, or `ref` if there is none. Raises `Conflict` if it could mean several.
+    """Return the id of the task named `ref`, or `ref` itself if no task has that name: it may be an id.
 
-    `needs_files`: prefer the tasks that have files or will get them."""
+    Raises `Conflict` if `ref` could mean several tasks. With `needs_files`, tasks that have files or will get them are
+    preferred.
+    """
     name = ref.removesuffix("/")
-    # A server may choose a name, which must not stand in for the id of a removed task.
+    # A complete id is never looked up as a name. A download server could name its file after the id of a removed task.
     if not name or re.fullmatch("[0-9a-fA-F]{16}", ref):
         return ref
     page = await client.page(name=name, limit=MAX_CANDIDATES)
@@ -218,7 +233,7 @@ async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = Fals
     if needs_files and count == len(found):
         found = [task for task in found if not (task.has_lost_files or task.status in ("failed", "canceled"))] or found
         count = len(found)
-    if count == 1 and re.fullmatch("[0-9a-fA-F]+", ref):  # it may be the start of an id, too
+    if count == 1 and re.fullmatch("[0-9a-fA-F]+", ref):  # The name may also be the start of another task's id.
         with suppress(TaskNotFound, NoQuorum):
             if (other := await client.task(ref)).id != found[0].id:
                 found, count = [*found, other], 2
@@ -229,12 +244,12 @@ async def resolve_name(client: NodeClient, ref: str, *, needs_files: bool = Fals
 
 
 async def find_task(client: NodeClient, ref: str, *, needs_files: bool = False) -> TaskResource:
-    """Return a task by its name, its id, or the first digits of that."""
+    """Return a task by its name, its id, or the first digits of its id."""
     return await client.task(await resolve_name(client, ref, needs_files=needs_files))
 
 
 def describe_task(task: TaskResource) -> str:
-    """Return the id with the facts that tell the task from others of its name."""
+    """Return a task's id with its status, folder and node, which tell it from other tasks of the same name."""
     status = "files missing" if task.has_lost_files else task.status
     facts = [status, task.dir and f"in {task.dir}", task.node_name and f"on {task.node_name}"]
     return f"{task.id} ({' '.join(filter(None, facts))})"
@@ -243,17 +258,13 @@ def describe_task(task: TaskResource) -> str:
 async def first_tasks(
     client: NodeClient, matching: TaskFilter, sort: str, limit: int
 ) -> tuple[list[TaskResource], int]:
-    """Return at most `limit` tasks, and how many match. Without `sort`: running, then waiting, then the last finished."""
-    parts = [(matching.status, sort or "created")]
-    if not sort and ATTENTION not in matching.status:
-        parts = [
-            (wanted, key)
-            for states, key in _BY_RELEVANCE
-            if (wanted := [state for state in states if state in (matching.status or states)])
-        ]
-    found: dict[str, TaskResource] = {}  # a task that has just changed can be in two parts
+    """Return the first `limit` matching tasks for a list, and the number of all matching tasks.
+
+    Without `sort`, running tasks come first, then waiting ones, then the most recently finished.
+    """
+    found: dict[str, TaskResource] = {}  # A task whose state has just changed can be returned by two queries.
     total = 0
-    for states, key in parts:
+    for states, key in _queries_for(matching, sort):
         page = await client.matching_page(replace(matching, status=states), key, max(1, limit - len(found)))
         total += page.total
         found |= {task.id: task for task in page.tasks}
@@ -261,3 +272,15 @@ async def first_tasks(
             page = await client.page(next_page=page.next_page)
             found |= {task.id: task for task in page.tasks}
     return list(found.values())[:limit], total
+
+
+def _queries_for(matching: TaskFilter, sort: str) -> list[tuple[list[str], str]]:
+    """Return the states and the sort key of each query that a task list needs, in the order of the list."""
+    if sort or ATTENTION in matching.status:
+        return [(matching.status, sort or "created")]
+    queries = []
+    for states, key in _BY_RELEVANCE:
+        wanted = [state for state in states if not matching.status or state in matching.status]
+        if wanted:
+            queries.append((wanted, key))
+    return queries

@@ -1,4 +1,4 @@
-"""`watch` and `add --watch`: poll tasks until they finish. `progress_view` draws them."""
+"""Poll tasks until they finish, for `watch` and `add --watch`. `progress_view.py` draws them."""
 
 import asyncio
 import time
@@ -19,7 +19,7 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import SERVER_WAITS, TaskResource
 
 POLL_INTERVAL_S = 0.5
-"""Seconds between two requests."""
+"""The minimum seconds between two polls of the watched tasks."""
 
 REDRAW_INTERVAL_S = 0.25
 """Seconds between two redraws, also while waiting for a response."""
@@ -31,9 +31,10 @@ MAX_OUTAGE_S = 300.0
 """Seconds without a response after which watching fails, so that scripts end."""
 
 MAX_MISSES = 4
-"""Responses without a task before it counts as removed: a node that was just restarted may lag behind."""
+"""How many responses in a row must lack a task before it counts as removed. A restarted node may lag behind."""
 
 NO_FAILOVER = "auth.no_failover"
+"""The message shown when the watched node is down, and the other nodes refuse this client's owner token."""
 
 FINAL_STATES = frozenset(state.value for state in FINAL)
 ACTIVE_STATES = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
@@ -45,6 +46,7 @@ def is_finished(task: TaskResource) -> bool:
 
 
 def _has_failed(task: TaskResource) -> bool:
+    """Return whether a task has failed or was canceled, or is completed but its files can't be stored as requested."""
     if task.status == TaskState.COMPLETED:
         lacks_room = any(transfer.reason_code.startswith("storage.no_room") for transfer in task.transfers)
         return lacks_room or task.reason_code == "copy.too_few" or bool(task.transfers and not task.locations)
@@ -62,17 +64,21 @@ def nodes_named(deliver_to: str, nodes: Iterable[NodeResource]) -> set[str]:
 
 def _has_reached(task: TaskResource, nodes: Collection[str]) -> bool:
     """Return whether the files of a completed task have reached one of the nodes with these names."""
-    # A program may take the files away as soon as they are there, which shows as damage.
+    # Damaged copies count, too: another program may move the files away as soon as they arrive, which looks like damage.
     holders = {place.node.name for place in (*task.locations, *task.damaged) if not place.surplus}
     receivers = {transfer.node.name for transfer in task.transfers}
     return any(node in holders and node not in receivers for node in nodes)
 
 
 def milestone(task: TaskResource) -> tuple[object, ...]:
-    """Return the parts of a task whose changes are worth a line: state, node, attempt, and what its files wait for."""
-    if task.reason_code in SERVER_WAITS:  # Each test of the connection has a new attempt number.
+    """Return a summary of a task that changes only when a new line should be printed about it.
+
+    It holds the task's state, node and attempt, and what its files wait for. It leaves out bytes and speed.
+    """
+    # While a task waits for its server, each test of the connection is a new attempt, which is not worth a line.
+    if task.reason_code in SERVER_WAITS:
         return task.status, task.reason_code
-    obstacles = [(one.node, one.reason) for one in task.transfers if one.reason]
+    obstacles = [(transfer.node, transfer.reason) for transfer in task.transfers if transfer.reason]
     return task.status, task.node_id, task.attempt, is_finished(task), bool(task.transfers and task.result), obstacles
 
 
@@ -86,20 +92,20 @@ class View(Protocol):
     ) -> None: ...
 
     def changed(self, task: TaskResource) -> None:
-        """Called when `milestone` of a task changes, and when it is first seen."""
+        """Report a task that is seen for the first time, or whose `milestone` (such as its state or node) has changed."""
 
     def gone(self, task: TaskResource) -> None:
-        """Called when a task was removed from the list."""
+        """Report a task that was removed from the list."""
 
     def draw(self, watch: "Watch", problem: str) -> None:
-        """Redraw; called several times a second. `problem`: why the node can't be reached, or empty."""
+        """Redraw the progress of all tasks, several times a second. `problem` says why the node can't be reached, if so."""
 
 
 class Watch:
-    """The tasks being followed: given ones, or those `matching` a filter, by default the unfinished ones.
+    """The tasks that a command follows, with their latest known values.
 
-    Paused tasks are only followed if they were given: they may stay paused forever.
-    `targets`: by task id, the `deliver_to` of the user's own request. A task may be completed for others before that.
+    The tasks are either given, or found with a filter, which by default matches the unfinished ones. Paused tasks are followed
+    only if they were given, because they may stay paused forever.
     """
 
     def __init__(
@@ -112,20 +118,28 @@ class Watch:
     ) -> None:
         self._client = client
         self._targets = dict(targets or {})
+        """The `deliver_to` that this user has requested, by task id.
+
+        A task that somebody else has also added may be completed before its files reach this user's target.
+        """
         self._nodes: list[NodeResource] = []
         self._first_url = client.url
         self._matching = matching
         self._reported: dict[str, tuple[object, ...]] = {}
+        """The `milestone` of each task when the view was last told about it."""
         self._misses: dict[str, int] = {}
+        """How many responses in a row have lacked each task."""
         self._unreported = list(tasks)
         self._urls: deque[str] = deque()
-        """Nodes of the cluster, the current one first."""
+        """The URLs of the cluster's nodes, with the one in use first."""
         self.tasks: dict[str, TaskResource] = {task.id: task for task in self._unreported}
-        """Latest known values, in the order they were first seen."""
+        """The latest known value of each followed task by id, in the order in which they were first seen."""
         self.gone: set[str] = set()
+        """The ids of the followed tasks that were removed from the list."""
 
     @property
     def unfinished(self) -> list[TaskResource]:
+        """The tasks that the command still waits for."""
         return [task for task in self.tasks.values() if task.id not in self.gone and not self.is_done(task)]
 
     @property
@@ -134,10 +148,10 @@ class Watch:
         return bool(self.gone) or any(_has_failed(task) or self.missed_nodes(task) for task in self.tasks.values())
 
     def missed_nodes(self, task: TaskResource) -> set[str]:
-        """Return the names of the nodes that the user has asked for, if the task is completed and none has its files."""
+        """Return the names of the nodes to which the user wanted a completed task delivered, if none of them has its files."""
         if task.id not in self._targets or task.status != TaskState.COMPLETED:
             return set()
-        if task.result and not task.result.file_count:  # a dry run
+        if task.result and not task.result.file_count:  # A dry run has no files to deliver.
             return set()
         wanted = nodes_named(self._targets[task.id], self._nodes)
         return set() if _has_reached(task, wanted) else wanted
@@ -158,8 +172,8 @@ class Watch:
         found = await self._client.tasks_by_id(wanted) if wanted else {}
         seen.extend(found.values())
         if self._client.is_stale and not await self._runs_alone([*seen, *self.unfinished]):
-            wanted.clear()  # tasks that this node doesn't know may still exist
-            # It may also have missed a sync, and show the group as completed.
+            wanted.clear()  # This node is behind its cluster, so tasks that it doesn't know may still exist.
+            # It may also have missed the sync of a group and show it as completed, so older values are ignored.
             seen = [task for task in seen if task.updated_at >= self.tasks.get(task.id, task).updated_at]
             self.use_next_node()
         removed = []
@@ -176,7 +190,7 @@ class Watch:
         return self.changes(seen), removed
 
     async def _follow_redirects(self, seen: list[TaskResource]) -> None:
-        """Stop expecting files on a node that was removed, if its tasks have got another target."""
+        """Stop waiting for files to reach a node that has been removed, once the task has got another `deliver_to`."""
         changed = [
             task
             for task in seen
@@ -190,6 +204,7 @@ class Watch:
                 del self._targets[task.id]
 
     async def _find_nodes(self) -> None:
+        """Request the cluster's nodes, which serve as fallbacks and tell which nodes a `deliver_to` means."""
         try:
             self._nodes = await self._client.nodes()
         except AriaClusterError:
@@ -199,26 +214,32 @@ class Watch:
             self._urls.extend(node_urls(self._client.url, self._nodes))
 
     async def _runs_alone(self, tasks: list[TaskResource]) -> bool:
-        """Return whether the node works on one of the tasks without a leader. No other node knows more about it then."""
+        """Return whether the node is in standalone mode and works on one of the tasks, so that no other node knows more."""
         status = await self._client.status()
         return status.cluster.standalone and any(task.unsynced or task.node_id == status.node.id for task in tasks)
 
     def may_pass(self, error: AriaClusterError) -> bool:
-        """Return whether the error may be temporary or due to a fallback node, which doesn't accept the owner token."""
+        """Return whether watching should go on after this error.
+
+        It should after a server error, which may be temporary, and after a refusal by a fallback node, which doesn't accept the
+        owner token.
+        """
         return error.status >= 500 or (isinstance(error, Unauthorized) and self._client.url != self._first_url)
 
     def use_next_node(self) -> None:
+        """Send further requests to the next node of the cluster, if the nodes are known."""
         if self._urls:
             self._urls.rotate(-1)
             self._client.switch_to(self._urls[0])
 
     def is_done(self, task: TaskResource) -> bool:
+        """Return whether the command can stop waiting for this task."""
         if any(transfer.node.name in self.missed_nodes(task) for transfer in task.transfers):
             return False  # The target is asleep or full, and gets the files later.
         return is_finished(task) or (self._matching is not None and task.status == TaskState.PAUSED)
 
     def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
-        """Return those of the tasks that the view has to report."""
+        """Return the tasks whose `milestone` has changed since the last call, and remember them as reported."""
         changed = []
         for task in seen:
             if self._reported.get(task.id) != (current := milestone(task)):
@@ -266,15 +287,12 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                 with suppress(asyncio.CancelledError, AriaClusterError):
                     await refresh
             # Spend at most a third of the time on requests: a list of many thousands takes a while.
-            await _pause(
-                max(POLL_INTERVAL_S, 2 * (time.monotonic() - began) if not problem else POLL_INTERVAL_S),
-                watch,
-                view,
-                problem,
-            )
+            pause_s = POLL_INTERVAL_S if problem else max(POLL_INTERVAL_S, 2 * (time.monotonic() - began))
+            await _pause(pause_s, watch, view, problem)
 
 
 async def _pause(seconds: float, watch: Watch, view: View, problem: str) -> None:
+    """Wait for `seconds`, and keep redrawing the view meanwhile."""
     ends = time.monotonic() + seconds
     while (left := ends - time.monotonic()) > 0:
         await asyncio.sleep(min(left, REDRAW_INTERVAL_S))

@@ -19,7 +19,7 @@ POLL_INTERVAL_S = 0.05
 
 
 class NodeEnded(Exception):
-    """The node has ended before the work was done. The text is its output."""
+    """The error when the temporary node exits before the work is done. Its text is the node's output."""
 
     def __init__(self, text: str, exit_code: int) -> None:
         super().__init__(text)
@@ -34,7 +34,7 @@ def own_command(*arguments: str) -> list[str]:
 async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNode], Awaitable[T]]) -> T:
     """Start a node with these options of `up`, run `work` once its API answers, and stop it. Raises `NodeEnded`."""
     with tempfile.TemporaryFile() as log:
-        # In its own session, the node doesn't get the terminal's Ctrl-C, so it outlives the work.
+        # In its own session, the node doesn't get the terminal's Ctrl-C. It is stopped only after the work has ended.
         process = await asyncio.create_subprocess_exec(
             *own_command("up", *options),
             stdin=asyncio.subprocess.DEVNULL,
@@ -58,6 +58,7 @@ async def with_temporary_node(options: Sequence[str], work: Callable[[RunningNod
 
 
 async def _when_running(pid: int, work: Callable[[RunningNode], Awaitable[T]]) -> T:
+    """Wait until the node with this process id has registered on this machine, then run `work` with it."""
     while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
         await asyncio.sleep(POLL_INTERVAL_S)
     return await work(found[0])

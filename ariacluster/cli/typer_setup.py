@@ -1,7 +1,7 @@
-"""Shared by all commands: global options, groups, examples, and loading on demand.
+"""The Typer classes and decorators that all commands share: global options, the layout of the help, and lazy loading.
 
-`--help` imports only this. asyncio, rich and the client take longer to import than everything else takes to run, so they are
-imported when a command runs.
+`--help` imports this module, so it must stay light. asyncio, rich and the client take longer to import than everything else
+takes to run, so they are imported only when a command runs.
 """
 
 import importlib
@@ -43,7 +43,7 @@ DebugOption = Annotated[bool, typer.Option("--debug", help="Show tracebacks.")]
 
 
 PROGRAM_NAME_VARIABLE = "ARIACLUSTER_PROG"
-"""This environment variable gives a program the name to show in its help, such as `ariacluster up`."""
+"""The environment variable that tells a started program which name to show in its help: `ariacluster up`."""
 
 COMPLETION_VARIABLE = "_ARIACLUSTER_COMPLETE"
 """A shell sets this environment variable to ask Typer for completions instead of running the command."""
@@ -51,11 +51,11 @@ COMPLETION_VARIABLE = "_ARIACLUSTER_COMPLETE"
 GLOBAL_OPTIONS = frozenset({"output", "url", "debug", "help"})
 
 FILTER_SECTION = "Filter"
-"""The title of the options that select downloads."""
+"""The title of the help section that lists the options for selecting downloads."""
 
 
 class Invocation:
-    """The global options of one run of the program."""
+    """One run of the program: its global options, its output and its connection to a node."""
 
     def __init__(self) -> None:
         self.format: OutputFormat | None = None
@@ -70,19 +70,23 @@ class Invocation:
 
     @cached_property
     def output(self) -> "Output":
+        """The printer for this run's results, in the format that `--output` has chosen."""
         from ariacluster.cli.output import Output
 
         return Output(self.format or "table")
 
     def client(self, *, sends_password: bool = False) -> "AbstractAsyncContextManager[NodeClient]":
-        """Connect to the node given by `--url`, the environment or discovery; see `run.connect`."""
+        """Connect to the node given by `--url`, the environment or discovery; see `command_runner.connect`."""
         from ariacluster.cli.command_runner import connect
 
         return connect(self.url_option, self.output, sends_password=sends_password)
 
 
 class CommandWithSections(TyperCommand):
-    """A command whose help lists the options by their `rich_help_panel`, the global ones last, and shows no Python types."""
+    """A command whose help groups the options by their `rich_help_panel`, with the global options last.
+
+    The help shows no Python types.
+    """
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         sections: dict[str, list[tuple[str, str]]] = {"Arguments": [], "Options": []}
@@ -122,7 +126,7 @@ class GroupWithSuggestions(TyperGroup):
             formatter.write_dl([record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))])
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """Wrap the summaries, which Typer would cut."""
+        """List the commands with their whole summaries. Typer would cut long ones."""
         rows = [(name, command.get_short_help_str(limit=200)) for name, command in self.commands.items()]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
@@ -134,19 +138,22 @@ class GroupWithSuggestions(TyperGroup):
         try:
             return super().invoke(ctx)
         except Exception as error:
+            # Typer doesn't export the class of its usage errors, so they are recognized by their attributes.
             if not (hasattr(error, "message") and hasattr(error, "show") and hasattr(error, "exit_code")):
-                raise  # Typer doesn't export the class of its usage errors.
+                raise
             error.message = hide_secrets(error.message)
-            error.show(text := io.StringIO())
+            text = io.StringIO()
+            error.show(text)
             sys.stderr.write(wrapped_for(sys.stderr, text.getvalue()))
             raise typer.Exit(error.exit_code) from None
 
 
 Work = Callable[..., Awaitable[int | None]]
+"""The coroutine function of a command. It gets the `Invocation` and its options, and returns the exit code; None means 0."""
 
 
 def command(app: typer.Typer, name: str, *, examples: list[str]) -> Callable[[Work], Work]:
-    """Register a coroutine function `work(invocation, …)` as a command. It returns the exit code; None means 0."""
+    """Return a decorator that registers a coroutine function `work(invocation, …)` as a command with the global options."""
 
     def register(work: Work) -> Work:
         def run(ctx: typer.Context, **arguments: Any) -> None:
@@ -205,13 +212,14 @@ class LazyCommand(TyperCommand):
 
 
 def invocation_of(ctx: typer.Context) -> Invocation:
+    """Return the `Invocation` of this run, which Typer's contexts share. The first call creates it."""
     if not isinstance(ctx.obj, Invocation):
         ctx.obj = Invocation()
     return ctx.obj
 
 
 def program() -> typer.Typer:
-    """Return an empty program with plain help, `-h`, and no error formatting by typer."""
+    """Return an empty Typer app with plain help, `-h`, and without Typer's own formatting of errors."""
     return typer.Typer(
         cls=GroupWithSuggestions,
         add_completion=False,
@@ -231,12 +239,12 @@ def group(name: str, help: str, examples: list[str]) -> typer.Typer:
 
 
 def example_text(examples: list[str]) -> str:
-    """Return the examples below a help text, one per line."""
+    """Return the `Examples:` section for the end of a help text, with one example per line."""
     return "\n".join(["\b", "Examples:" if len(examples) > 1 else "Example:", *(f"  {line}" for line in examples)])
 
 
 def _write_examples(examples: str | None, formatter: Any) -> None:
-    """Write them as a section of their own. Typer would indent them as if they were part of the last one."""
+    """Write the examples as a help section of their own. Typer would indent them like a part of the previous section."""
     if examples:
         formatter.write_paragraph()
         formatter.write_text(examples)

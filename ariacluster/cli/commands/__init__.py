@@ -1,7 +1,9 @@
-"""One module per command or command group.
+"""The commands of the command line. Most modules are named after the commands that they define.
 
-Entry point: `cli/main.py` imports a module when its command runs.
+Entry point: `cli/main.py` imports a module when its command runs, and calls its `add_to`. The `add_*.py` modules are parts of
+`add`.
 
 Invariants:
-- No command pays for the imports of another, because shells run the program for each completion.
+- Running a command doesn't import the modules of unrelated commands, because shells start the program for each completion.
+- The docstring of a command's function is its `--help`.
 """

@@ -1,25 +1,25 @@
-"""`add`: read URLs, files and lists, and submit them in batches."""
+"""`add`: the command's options, and the submission of its downloads in batches."""
 
-import codecs
-import gzip
 import os
 import re
-import sys
-import zlib
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 import typer
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from ariacluster import units
-from ariacluster.cli.commands.add_again import OutOfReach, file_for, folder_for, offer_new_download
 from ariacluster.cli.commands.add_folders import GroupAdder
+from ariacluster.cli.commands.add_input import TaskRequest, read_list, requests_for_urls, requests_from_list
 from ariacluster.cli.commands.add_models import HubLinks
+from ariacluster.cli.commands.add_offline_duplicates import (
+    OutOfReach,
+    file_request_for,
+    folder_request_for,
+    offer_new_download,
+)
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
@@ -44,50 +44,46 @@ from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.task_view import locations
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, Duplicate
 from ariacluster.domain.file_selection import PAUSE_METADATA
-from ariacluster.domain.pasted_links import find_links, with_scheme
-from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
+from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE, PRIORITIES
 from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from
 from ariacluster.protocol.groups import GroupCreate
-from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.task_resources import TaskResource
 
 MAX_TASKS = 1_000
-"""Per request: about a second of work for a small node, so that the progress bar moves."""
+"""The maximum number of tasks in one request. That is about a second of work for a small node, so the progress bar moves."""
 
 MAX_BYTES = 900_000
-"""Per request; nodes accept at most 1 MiB."""
+"""The maximum size of the tasks in one request, in bytes. Nodes accept at most 1 MiB."""
 
 LONG_LIST = 1_000
-"""From this number of links on, suggest `--as-folder`: as single downloads, they crowd the list."""
+"""The number of links from which `add` suggests `--as-folder`, because so many single downloads crowd the list."""
 
 MAX_SHOWN = 20
-"""Number of added tasks and of errors that are listed one by one."""
-
-
-class TaskRequest(NamedTuple):
-    """A task to add, and how to name it in errors: its link, its file, or its line in a list. `skipped`: options in the list
-    that the cluster sets itself."""
-
-    task: TaskCreate
-    source: str
-    skipped: Sequence[str] = ()
+"""The maximum number of added tasks, and of errors, that are printed one by one."""
 
 
 class Added(NamedTuple):
-    """The result: the tasks, if requested, and the exit code."""
+    """The result of submitting tasks."""
 
     tasks: list[TaskResource]
+    """The added tasks, and the existing ones that satisfy a request. For a long list, they are fetched only if needed."""
     code: int
+    """The exit code of the command."""
     targets: Mapping[str, str] = {}
-    """By task id: where the request wants the files, for groups and duplicates. Those may be completed for others first."""
+    """The requested `deliver_to` by task id, for groups and for tasks that existed already.
+
+    Such a task may be completed for somebody else before its files reach this target.
+    """
     out_of_reach: Sequence[OutOfReach] = ()
+    """The requests for files that the cluster already has, but only on offline nodes."""
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `add`."""
     examples = [
         "ariacluster add --watch --deliver-to nas https://example.org/disk.iso",
         "ariacluster add --recursive https://example.org/photos/ --exclude '*.raw'",
@@ -320,7 +316,7 @@ async def add(
         force=force,
     )
     requests = requests_for_urls(urls or [], mirror or [], common)
-    text = "" if input_file is None else _read(input_file)
+    text = "" if input_file is None else read_list(input_file)
     if input_file is not None:
         requests.extend(requests_from_list(text, input_file, common))
     sync_every = None if every is None else parse_interval(every)
@@ -378,7 +374,7 @@ async def add(
         )
         added = await send(requests)
         if groups.out_of_reach or added.out_of_reach:
-            added = await _add_again(client, groups, added, send)
+            added = await _download_offline_files_again(client, groups, added, send)
         added = Added([*groups.tasks, *added.tasks], added.code or groups.code, {**groups.targets, **added.targets})
         if choose_files and output.for_people and added.code == ExitCode.DONE:
             task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
@@ -392,10 +388,10 @@ async def add(
     return added.code
 
 
-async def _add_again(
+async def _download_offline_files_again(
     client: NodeClient, groups: GroupAdder, added: Added, send: Callable[[Sequence[TaskRequest]], Awaitable[Added]]
 ) -> Added:
-    """Offer to download what only an offline node has, and return `added` with the new tasks."""
+    """Offer to download again the files that only an offline node has, and return `added` with the new tasks."""
     found = [*groups.out_of_reach, *added.out_of_reach]
     node = await offer_new_download(groups.output, client, found)
     if node is None:
@@ -403,15 +399,16 @@ async def _add_again(
     files = []
     for request, task in found:
         if isinstance(request, GroupCreate):
-            await groups.send(client, folder_for(node, request))
+            await groups.send(client, folder_request_for(node, request))
         else:
-            files.append(TaskRequest(file_for(node, request), task.name))
+            files.append(TaskRequest(file_request_for(node, request), task.name))
     again = await send(files)
     return Added([*added.tasks, *again.tasks], added.code or again.code, added.targets)
 
 
 def _paused_for_choice(task: TaskCreate) -> TaskCreate:
-    if task.torrent or task.metalink:  # its files are known already
+    """Return the request changed so that the task pauses as soon as its files are known, for `--choose-files`."""
+    if task.torrent or task.metalink:  # The document lists the files, so they are known from the start.
         return msgspec.structs.replace(task, paused=True)
     return msgspec.structs.replace(task, options=task.options | {PAUSE_METADATA: "true"})
 
@@ -425,10 +422,17 @@ async def submit(
     verbose: bool = True,
     accept_duplicates: bool = False,
 ) -> Added:
-    """Submit tasks in batches and print the errors; with `verbose` also the added tasks. With `accept_duplicates`, return
-    the existing task instead of an error.
+    """Submit tasks in batches, and print an error for each one that is refused.
 
-    Stops if no node or no leader is reachable, and prints how many tasks were added.
+    If no node or no leader is reachable, stop and print how many tasks were added.
+
+    Args:
+        client: The connection to the node.
+        requests: The tasks to add.
+        output: Where results and errors are printed.
+        return_tasks: Whether the result must contain the added tasks, which takes further requests.
+        verbose: Whether the added tasks are printed, too.
+        accept_duplicates: Whether a task that is already in the list is returned, instead of being reported as an error.
     """
     if skipped := sorted({option for item in requests for option in item.skipped}):
         output.note(f"Skipped options that the cluster sets itself: {', '.join(skipped)}.")
@@ -447,7 +451,7 @@ async def submit(
                 report.interrupted(error, count, batch)
                 return Added(tasks, exit_code(error), targets)
             ids = [item.id for item in response.results if item.id is not None]
-            known = [one.problem.task for one in response.results if one.problem and one.problem.task]
+            known = [result.problem.task for result in response.results if result.problem and result.problem.task]
             duplicates = await client.tasks_by_id(known) if known else {}
             for item, result in zip(batch, response.results, strict=True):
                 if result.problem is None:
@@ -473,7 +477,7 @@ async def submit(
 
 
 def _target_of(request: TaskCreate, task_id: str) -> dict[str, str]:
-    """Return the entry of `Added.targets` for a request that the existing task with this id stands in for."""
+    """Return `{task_id: deliver_to}` for a request that an existing task satisfies; empty if the request has no target."""
     return {task_id: request.deliver_to} if request.deliver_to else {}
 
 
@@ -517,7 +521,10 @@ async def _submit_one(
 async def _handle_duplicate(
     client: NodeClient, item: TaskRequest, output: Output, error: Duplicate, *, accept: bool
 ) -> Added:
-    """Let the existing task stand in for the request if it can, or else print the error."""
+    """Handle a request for a file that is already in the list: return the existing task if it will do, or print the error.
+
+    The existing task will do if the request sets `copies`, if `accept` is set, or if the file is already on the requested node.
+    """
     task = await client.task(error.task or "")
     if item.task.copies:
         task = await client.edit(task.id, TaskPatch(copies=item.task.copies))
@@ -540,7 +547,7 @@ async def _handle_duplicate(
 
 
 def _is_delivered(request: TaskCreate, existing: TaskResource) -> bool:
-    """Return whether the node that a duplicate asks for has its files already, so that nothing is left to do."""
+    """Return whether the existing task's files are already on the node to which the new request wants them delivered."""
     return existing.is_settled and any(
         request.deliver_to in (place.node.id, place.node.name) and place.online and not place.surplus
         for place in existing.locations
@@ -584,12 +591,16 @@ class _SubmitReport:
 
     def refused(self, error: AriaClusterError, item: TaskRequest) -> None:
         self.refusals += 1
-        self._duplicates += isinstance(error, Duplicate)
+        if isinstance(error, Duplicate):
+            self._duplicates += 1
         if self.refusals <= MAX_SHOWN or not self._output.for_people:
             self._output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
 
     def interrupted(self, error: AriaClusterError, added: int, batch: Sequence[TaskRequest]) -> None:
-        """Print an error that ends the submission. The node may have accepted `batch` if only its response was lost."""
+        """Print an error that ends the submission, and how many tasks were added at least.
+
+        The exact number is unknown, because the node may have accepted `batch` if only its response was lost.
+        """
         self._output.problem(error, about={"url": batch[0].source})
         self._output.note(
             f"At least {units.format_count(added)} of {units.format_count(self._total)} downloads were added. "
@@ -622,85 +633,3 @@ def _with_hint(error: AriaClusterError) -> AriaClusterError:
     # The node's message may mention the API field `force`, which is the option `--force` here.
     text, replaced = re.subn(r"(?<![-\w])force\b", "--force", error.detail)
     return Duplicate(text if replaced else f"{text} Use --force to add it anyway.", field=error.field, task=error.task)
-
-
-DOCUMENTS = {".torrent": "torrent", ".metalink": "metalink", ".meta4": "metalink"}
-"""Files that describe downloads, by suffix, and their field in the API."""
-
-
-def requests_for_urls(sources: Sequence[str], mirrors: Sequence[str], common: TaskCreate) -> list[TaskRequest]:
-    """Return one task per source or, with mirrors, one for all links."""
-    if mirrors:
-        if len(sources) != 1 or _document_kind(sources[0]):
-            raise typer.BadParameter("`--mirror` works with a single URL only.", param_hint="--mirror")
-        return [TaskRequest(msgspec.structs.replace(common, urls=[*sources, *mirrors]), sources[0])]
-    return [_request_for(source, common) for source in sources]
-
-
-def _request_for(source: str, common: TaskCreate) -> TaskRequest:
-    """Return the task for a link, or for a .torrent or Metalink file on this machine."""
-    kind = _document_kind(source)
-    if kind is None:
-        if not _is_link(source) and Path(source).is_file():
-            raise typer.BadParameter(
-                f"{source} is a local file. To add the links in it, use `--input-file {source}`.", param_hint="URL"
-            )
-        return TaskRequest(msgspec.structs.replace(common, url=source), source)
-    try:
-        size = Path(source).expanduser().stat().st_size
-        if size > MAX_DOCUMENT:
-            raise typer.BadParameter(
-                f"{source} is too large ({size:,} bytes; limit {MAX_DOCUMENT:,}).", param_hint="URL"
-            )
-        content = Path(source).expanduser().read_bytes()
-    except OSError as error:
-        raise typer.BadParameter(f"Can't read {source}: {error.strerror}.", param_hint="URL") from None
-    fields: dict[str, Any] = {kind: b64encode(content).decode()}
-    return TaskRequest(msgspec.structs.replace(common, **fields), source)
-
-
-def _document_kind(source: str) -> str | None:
-    """Return `torrent` or `metalink` for the name of such a file, else None."""
-    return None if _is_link(source) else DOCUMENTS.get(Path(source).suffix.lower())
-
-
-def _is_link(source: str) -> bool:
-    """Return whether an argument is a link. Without a scheme, it is a path if its first part is a folder here."""
-    if with_scheme(source) != source:
-        return not os.path.isdir(source.partition("/")[0])
-    return bool(find_links(source))
-
-
-def requests_from_list(text: str, path: str, common: TaskCreate) -> list[TaskRequest]:
-    """Return the tasks in the list from `path`. Options in the list override those of the command line."""
-    try:
-        entries = parse(text)
-    except InvalidInput as error:
-        raise typer.BadParameter(error.detail, param_hint="--input-file") from None
-    name = "stdin" if path == "-" else path
-    return [
-        TaskRequest(_task_of(entry, common), f"{name}:{entry.line}: {entry.urls[0]}", entry.skipped)
-        for entry in entries
-    ]
-
-
-def _task_of(entry: InputEntry, common: TaskCreate) -> TaskCreate:
-    """Return the task for an entry of a list. aria2's sessions list torrents and Metalinks by their paths."""
-    task, source = entry.to_task(common), entry.urls[0]
-    if _document_kind(source) and os.path.isfile(source):
-        return _request_for(source, msgspec.structs.replace(task, urls=None, out=None)).task
-    return task
-
-
-def _read(path: str) -> str:
-    try:
-        data = sys.stdin.buffer.read() if path == "-" else Path(path).expanduser().read_bytes()
-        if path.endswith(".gz"):  # aria2 compresses a session with such a name
-            data = gzip.decompress(data)
-        return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")  # PowerShell writes UTF-16
-    except (gzip.BadGzipFile, EOFError, zlib.error):
-        raise typer.BadParameter(f"{path} is not a complete gzip file.", param_hint="--input-file") from None
-    except OSError as error:
-        raise typer.BadParameter(f"Can't read {path}: {error.strerror}.", param_hint="--input-file") from None
-    except UnicodeDecodeError:
-        raise typer.BadParameter(f"{path} is not a UTF-8 text file.", param_hint="--input-file") from None

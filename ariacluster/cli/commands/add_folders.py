@@ -7,8 +7,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from ariacluster.cli.commands.add_again import OutOfReach
 from ariacluster.cli.commands.add_models import HubLinks, read_saved_token
+from ariacluster.cli.commands.add_offline_duplicates import OutOfReach
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result
@@ -39,29 +39,35 @@ _ARGUMENTS = ARGUMENTS | {"name": "--out", "include": "--include", "hub": "--hf-
 
 @dataclass(kw_only=True)
 class GroupAdder:
-    """Adds or previews groups, prints the results and collects them.
-
-    `common`: the fields for all folders. `verbose`: print each added group.
-    """
+    """Adds or previews the folders and models of one `add` command, prints each result, and collects them all."""
 
     output: Output
     common: GroupCreate
+    """The fields that all requests of this command share, such as `include` and `exclude`."""
     hub: HubLinks
     recursive: bool
+    """Whether every link is treated as a folder."""
     dry_run: bool
     verbose: bool
+    """Whether each added group is printed."""
     tasks: list[TaskResource] = field(default_factory=list)
     targets: dict[str, str] = field(default_factory=dict)
-    """By task id: where the request wants the files, as in `deliver_to`."""
+    """The node or nodes that the user wants each group delivered to (`deliver_to`), by task id."""
     out_of_reach: list[OutOfReach] = field(default_factory=list)
     previews: list[GroupPreview] = field(default_factory=list)
     code: int = ExitCode.DONE
+    """The exit code so far."""
 
     def has_token_for(self, task: TaskCreate) -> bool:
+        """Return whether a Hugging Face token would be sent along with this task."""
         return bool(self.hub.token_for(_link_of(task), task))
 
     async def prepare(self, client: NodeClient, tasks: list[TaskCreate], *, is_discovered: bool) -> None:
-        """Call this before `take_folder`. `is_discovered`: the node was found by mDNS, so anybody could pose as it."""
+        """Ask the node for its Hugging Face server, and load the user's saved token. Call this before `take_folder`.
+
+        `is_discovered` says that the node was found by mDNS. Anybody could pose as such a node, so it doesn't get the saved
+        token.
+        """
         links = [_link_of(task) for task in tasks]
         await self.hub.read(client, links)
         needs_token = not self.hub.given_token and any(is_hub_link(link, self.common.hub) for link in links)
@@ -72,10 +78,11 @@ class GroupAdder:
                 self.hub.saved_token = token
 
     def as_file(self, task: TaskCreate) -> TaskCreate:
-        """Return the request for a task that `take_folder` has left."""
+        """Return the request for a link that is not a folder. A file on Hugging Face gets its direct URL and the token."""
         return self.hub.as_file(_link_of(task), task)
 
     async def add_list(self, client: NodeClient, name: str, text: str, defaults: TaskCreate) -> None:
+        """Add the links in `text` as one group with this name, for `--as-folder`. Print the error if that fails."""
         try:
             await self.send(client, GroupCreate(name=name, text=text, defaults=defaults))
         except AriaClusterError as error:
@@ -83,7 +90,11 @@ class GroupAdder:
             self.code = exit_code(error)
 
     async def take_folder(self, client: NodeClient, task: TaskCreate, source: str) -> bool:
-        """Add or offer the link of `task` if it is a folder, else return False. `source` names it in errors."""
+        """Add the link of `task` as a group if it is a folder or model. Return False if it is an ordinary download.
+
+        If the link only turns out to be a folder, the user is asked first. Errors are printed with `source` as their subject;
+        the result is then True, too.
+        """
         link = _link_of(task)
         is_folder = self.recursive or self.dry_run or folder_links.is_folder(link) or self.hub.is_on_hub(link)
         # A name or checksum shows that the page itself is wanted. Lists (`urls`) are too long to ask about each link.
@@ -107,7 +118,7 @@ class GroupAdder:
             await self._with_token(partial(self.send, client), request, link)
         except AriaClusterError as error:
             if exit_code(error) != ExitCode.FAILED:
-                raise  # the other links would fail, too
+                raise  # No node or no leader is reachable, so the other links would fail, too.
             is_single_file = request.sync_every and (isinstance(error, NotAFolder) or not link)
             problem = InvalidInput("sync.no_folder", field="sync_every") if is_single_file else error
             self.output.problem(problem, about={"url": source}, arguments=_ARGUMENTS)
@@ -126,6 +137,10 @@ class GroupAdder:
         return any(entry.path == path.rpartition("/")[2] and not entry.is_folder for entry in preview.tree)
 
     async def _with_token(self, send: Callable[[GroupCreate], Awaitable[T]], request: GroupCreate, link: str) -> T:
+        """Call `send` with the user's Hugging Face token in the request.
+
+        If the node refuses to pass the saved token to the cluster's mirror, call it again without the token.
+        """
         try:
             return await send(replace(request, defaults=self.hub.with_token(link, request.defaults)))
         except InvalidInput as error:
@@ -136,6 +151,7 @@ class GroupAdder:
             return await send(request)
 
     async def _detect(self, client: NodeClient, request: GroupCreate) -> GroupPreview | None:
+        """Ask the node whether the link is a folder. Return its preview, or None if it isn't or the node can't tell."""
         try:
             with listing_spinner(self.output):
                 return await client.preview_group(replace(request, detect=True))
@@ -146,7 +162,7 @@ class GroupAdder:
             raise
 
     def _offer(self, preview: GroupPreview) -> None:
-        """Raise `InvalidInput` unless the user wants the folder."""
+        """Ask whether to download the whole folder. Raises `InvalidInput` with advice unless the user says yes."""
         found = f"a folder with {describe_files(preview)}"
         if can_ask(self.output):
             self.output.say(f"{preview.name} is {found}.")
@@ -184,7 +200,7 @@ class GroupAdder:
             output.say(result.task.group.cache_problem)
 
     async def _report_preview(self, client: NodeClient, request: GroupCreate, preview: GroupPreview) -> None:
-        """Print the preview, and raise the error that adding it would."""
+        """Print the preview of a dry run, and raise any error that adding the folder would, such as too little space."""
         self.previews.append(preview)
         if self.output.for_people:
             self.output.lines(preview_lines(preview))

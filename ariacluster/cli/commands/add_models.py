@@ -17,54 +17,61 @@ from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.routes import HUB_MIRROR
 
 _CLUSTER_TOKEN = re.compile(r"[0-9a-f]{64}")
-"""The tokens of Hugging Face begin with `hf_`."""
+"""Matches an API token of this cluster. The tokens of Hugging Face look different: they begin with `hf_`."""
 
 
 @dataclass(kw_only=True)
 class HubLinks:
-    """The links of one command that lead to Hugging Face or a mirror."""
+    """Recognizes the links of one `add` command that lead to Hugging Face or a mirror, and chooses the token for each."""
 
     mirror: str
-    """The one that the user has named, if any."""
+    """The mirror of Hugging Face that the user has named with `--hf-endpoint` or `$HF_ENDPOINT`; empty if none."""
     token: str
-    """From `--hf-token`."""
+    """The token that the user has given with `--hf-token`."""
     saved_token: str = ""
-    """From `hf auth login`. It stays empty unless the node may get it."""
+    """The token that `hf auth login` has saved. It stays empty if the node is not trusted with it."""
     _hub: str = ""
     """The server that the node asks for models, and whose links it recognizes."""
 
     async def read(self, client: NodeClient, links: list[str]) -> None:
-        """Ask the node for its hub if that matters for these links. Call it before the other methods."""
+        """Ask the node which Hugging Face server it uses, if any of the links may lead there. Call this first."""
         self._hub = self.mirror
         if any(map(_may_be_on_hub, links)):
             self._hub = await client.hub(self.mirror)
             if self._hub != self.mirror.strip().rstrip("/"):
-                self.mirror = ""  # The user has set it for other programs, and it leads to this very cluster.
+                # The node ignores the mirror, because that is this very cluster: the user has set it for other programs.
+                self.mirror = ""
 
     def is_on_hub(self, link: str) -> bool:
+        """Return whether the link leads to Hugging Face, or to the mirror that the node uses."""
         return is_hub_link(link, self._hub)
 
     def is_plain_file(self, link: str, task: TaskCreate) -> bool:
-        """Return whether the form of the link shows a file on the hub, and it is meant as an ordinary download."""
+        """Return whether the link plainly names one file on the hub, and the user wants that as an ordinary download."""
         return is_file_link(link, self._hub) and is_plain_file(link, task.out, task.checksum)
 
     def path_of(self, link: str) -> str:
-        """Return the path in the repository. Raises `InvalidInput`."""
+        """Return the path inside the model's repository that the link names. Raises `InvalidInput`."""
         return parse_link(link, self._hub).path
 
     def as_file(self, link: str, task: TaskCreate) -> TaskCreate:
-        """Return an ordinary download, with the token if it is a file on the hub."""
+        """Return the request for an ordinary download. A file on the hub gets its direct URL and the user's token."""
         if not self.is_on_hub(link):
             return task
         task = self.with_token(link, task)
         # A token or login is only for the server that the user has named, which may not be the cluster's mirror.
         may_have_secrets = bool(task.headers or task.options)
         server = self.mirror if may_have_secrets and is_hub_link(link, self.mirror) else self._hub
-        with suppress(InvalidInput):  # The node will report it.
+        with suppress(InvalidInput):  # An invalid link is sent as it is, and the node reports the error.
             task = replace(task, url=parse_link(link, server).link("resolve"), urls=None)
         return task
 
     def token_for(self, link: str, task: TaskCreate) -> str:
+        """Return the Hugging Face token to send with this link, or an empty string.
+
+        A task with its own `Authorization` header gets none. A mirror that only the cluster has chosen gets just the token of
+        `--hf-token`, never one from the environment or from `hf auth login`.
+        """
         if any(line.lower().startswith("authorization:") for line in task.headers):
             return ""
         if is_hub_link(link, self.mirror):
@@ -72,25 +79,31 @@ class HubLinks:
         return self.token if is_hub_link(link, self._hub) else ""
 
     def with_token(self, link: str, task: TaskCreate) -> TaskCreate:
+        """Return the request with an `Authorization` header, if `token_for` has a token for the link."""
         token = self.token_for(link, task)
         return replace(task, headers=[*task.headers, f"Authorization: Bearer {token}"]) if token else task
 
     @property
     def given_token(self) -> str:
+        """The token from `--hf-token`, or else from `$HF_TOKEN`; empty if there is none."""
         token = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
         return self.token.strip() or self._unless_for_cluster(token.strip())
 
     @property
     def _names_a_cluster(self) -> bool:
+        """Whether the mirror that the user has named is the Hugging Face mirror of an Aria Cluster."""
         return split(self.mirror.strip().rstrip("/")).path == HUB_MIRROR
 
     def _unless_for_cluster(self, token: str) -> str:
-        """Users of a locked cluster's mirror keep its token where `hf` looks for one. Only such a mirror may get it."""
+        """Return the token, or an empty string if it is a cluster's token that would go to another server.
+
+        Users of a locked cluster's mirror keep the cluster's token where `hf` looks for its own. Only such a mirror may get it.
+        """
         return "" if _CLUSTER_TOKEN.fullmatch(token) and not self._names_a_cluster else token
 
 
 def _may_be_on_hub(link: str) -> bool:
-    """Return whether the link leads to Hugging Face, or has room for a model's name on a mirror."""
+    """Return whether the link leads to Hugging Face, or could lead to a mirror because its path is as long as `/ORG/NAME`."""
     url = split(link)
     return is_hub_link(link) or (url.scheme in ("http", "https", "") and url.path.count("/") >= 2)
 

@@ -1,4 +1,7 @@
-"""Commands that change tasks: those with given names, or all that match a filter."""
+"""The commands that change tasks: `pause`, `resume`, `retry`, `cancel`, `rm`, `edit`, `move`, `copy`, `relink`, `login`.
+
+Most of them take the names of tasks, or a filter.
+"""
 
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -56,17 +59,19 @@ TargetOption = Annotated[
 ]
 
 IgnoredYesOption = Annotated[bool, typer.Option("--yes", "-y", hidden=True)]
-"""For commands that lose nothing, and so never ask. Scripts may still pass it."""
+"""A hidden `--yes` without effect, for commands that lose nothing and so never ask. Scripts may still pass it."""
 
 MAX_SHOWN = 10
 """Number of tasks that the question or the errors of a bulk action list one by one."""
 
 
 class Action(NamedTuple):
+    """A change that the API can apply to one task or in bulk, such as pausing."""
+
     name: str
-    """The name in the API."""
+    """The action's name in the API."""
     past_tense: str
-    """For the result: `3 downloads paused`."""
+    """The words for reporting the result, such as `paused` in `3 downloads paused`."""
 
 
 PAUSE = Action("pause", "paused")
@@ -75,10 +80,11 @@ RETRY = Action("retry", "queued again")
 CANCEL = Action("cancel", "canceled")
 REMOVE = Action("remove", "removed")
 DELETE = Action("delete", "removed")
-"""`rm --data`."""
+"""The action of `rm --data`, which removes tasks and also deletes their files."""
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register all commands that change tasks."""
     command(app, "pause", examples=["ariacluster pause debian.iso", "ariacluster pause --node nas"])(pause)
     command(app, "resume", examples=["ariacluster resume debian.iso", "ariacluster resume --all"])(resume)
     retry_examples = [
@@ -354,7 +360,7 @@ async def edit(
     def applies(task: TaskResource) -> bool:
         if changes.keys() & {"sync_every", "sync_replaces"}:
             return bool(task.group and task.group.source)
-        if task.group:  # A retry or a sync may run it again.
+        if task.group:  # Even a finished group takes changes, because a retry or a sync may run it again.
             return True
         if task.status in (TaskState.DELIVERING, TaskState.COMPLETED):
             return changes.keys() <= {"deliver_to", "copies", *(["options"] if task.seeding else [])}
@@ -511,7 +517,10 @@ def _ask_password(user: str) -> str:
 
 
 def _check_one_server(tasks: Iterable[TaskResource]) -> None:
-    """Refuse to send one password to several servers: anybody can add a download that a filter then matches."""
+    """Raise `Conflict` if the tasks' links lead to several servers, which would all get the password.
+
+    Anybody can add a download from their own server that the user's filter then matches.
+    """
     servers = sorted({_server_of(url) for task in tasks for url in task.urls})
     if len(servers) > 1:
         raise Conflict(
@@ -531,16 +540,7 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
         return await _bulk_action(invocation, action, selection.matching, yes)
     refs = read_references(selection.names)
     if action is DELETE and refs and not yes:
-        async with invocation.client() as client:
-            found = {task.id: task for task in [await find_task(client, ref) for ref in refs]}.values()
-        size = sum(task.stored_bytes for task in found)
-        refs = [task.id for task in found]  # a name may mean another task by the time of the answer
-        names = [_line_for(task) for task in found]
-        question = _question(action, plural(len(found), "download"), size)
-        if all(task.spared_keepers for task in found):
-            spared = sorted({name for task in found for name in task.spared_keepers})
-            question = f"Delete the files on this node? While it works on its own, those on {', '.join(spared)} stay."
-        confirm_or_exit(invocation.output, names, question, yes)
+        refs = await _confirm_deletion(invocation, refs)
 
     async def run_one(client: NodeClient, ref: str) -> Any:
         if action.name in ("remove", "delete"):
@@ -558,17 +558,34 @@ async def _run_action(invocation: Invocation, action: Action, selection: Selecti
         return await _change_each(invocation.output, targets, partial(run_one, client))
 
 
+async def _confirm_deletion(invocation: Invocation, refs: list[str]) -> list[str]:
+    """Ask whether to delete the files of the named tasks, and exit unless the answer is yes.
+
+    Return the ids of these tasks, because a name may mean another task by the time that the user answers.
+    """
+    async with invocation.client() as client:
+        tasks = {task.id: task for task in [await find_task(client, ref) for ref in refs]}.values()
+    question = _question(DELETE, plural(len(tasks), "download"), sum(task.stored_bytes for task in tasks))
+    if all(task.spared_keepers for task in tasks):
+        spared = sorted({name for task in tasks for name in task.spared_keepers})
+        question = f"Delete the files on this node? While it works on its own, those on {', '.join(spared)} stay."
+    confirm_or_exit(invocation.output, [_line_for(task) for task in tasks], question, yes=False)
+    return [task.id for task in tasks]
+
+
 def _question(action: Action, selection: str, freed_bytes: int) -> str:
     if action is DELETE:
-        size = f" This frees up to {format_size(freed_bytes)}." if freed_bytes else ""  # running tasks count as 0
+        # Running tasks count as 0 bytes, so a total of 0 doesn't mean that nothing is freed.
+        size = f" This frees up to {format_size(freed_bytes)}." if freed_bytes else ""
         return f"Remove {selection} and delete the files on all nodes?{size}"
     return f"{action.name.capitalize()} {selection}?"
 
 
 async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFilter, yes: bool) -> int:
+    """Run the action on all tasks that match the filter, after asking unless `yes` is set. Return the exit code."""
     output = invocation.output
     description = describe_filter(matching)
-    # `status` advises this command with the number of downloads, and it deletes nothing.
+    # `retry --status attention` needs no question: it deletes nothing, and `status` suggests it with the number of downloads.
     yes = yes or (action.name == "retry" and matching.status == [ATTENTION])
     if not matching.status:
         # Select only tasks that allow the action: the others would be reported as errors.
@@ -608,7 +625,7 @@ def _line_for(task: TaskResource) -> str:
 
 
 def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResult, names: Mapping[str, str]) -> int:
-    """Print the result and return the exit code. `names`: those of the refused tasks, by id."""
+    """Print the result of a bulk action, and return the exit code. `names` has the names of the refused tasks, by id."""
     output = invocation.output
     if not output.for_people:
         output.document(result)
@@ -638,7 +655,10 @@ async def _change(
     skipped: str = "",
     yes: bool = False,
 ) -> int:
-    """Change the selected tasks. See `select` and `for_each` for the other arguments."""
+    """Call `run` for each selected task, print the results, and return the exit code.
+
+    `for_each` explains `arguments`, and `select` explains the keyword arguments.
+    """
     async with invocation.client() as client:
         targets = await select(
             invocation.output, client, selection, applies=applies, question=question, skipped=skipped, yes=yes

@@ -13,6 +13,7 @@ from ariacluster.protocol.cluster_resources import ClusterResource
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command group `cluster`."""
     examples = [
         "ariacluster cluster lock    # set a password",
         "ariacluster cluster invite  # let another node join",

@@ -21,6 +21,7 @@ PasswordFileOption = Annotated[
 
 
 def add_to(clusters: typer.Typer) -> None:
+    """Register `lock`, `unlock` and `password` in the command group `cluster`."""
     examples = ["ariacluster cluster lock", "ariacluster cluster lock --yes --password-file password.txt"]
     command(clusters, "lock", examples=examples)(lock)
     command(clusters, "unlock", examples=["ariacluster cluster unlock"])(unlock)
@@ -82,7 +83,10 @@ async def password(invocation: Invocation, password_file: PasswordFileOption = N
 
 
 def show_change(output: Output, change: AccessChangeResource, sentence: str, *, until_then: str) -> None:
-    """Print the result. `until_then`: what an offline member does until it learns of the change."""
+    """Print `sentence` about a change of access, and warn about each offline node that doesn't know of it yet.
+
+    `until_then` says what such a node does meanwhile, such as `accepts the old password`.
+    """
     if not output.for_people:
         output.document(change)
         return
@@ -92,6 +96,7 @@ def show_change(output: Output, change: AccessChangeResource, sentence: str, *, 
 
 
 def _plan_lines(plan: LockPlanResource) -> list[str]:
+    """Return the lines that tell the user what locking will end or reset, and which nodes and settings will stay."""
     lines = [
         "The lock is renewed: all logins, invitations and share links end."
         if plan.locked

@@ -25,13 +25,14 @@ PAGE_SIZE = 500
 
 
 class EventFilter(NamedTuple):
-    """Empty fields match all events."""
+    """The events that the user wants to see, by task id, node and kind. An empty field matches all events."""
 
     task: str
     node: str
     kinds: list[str]
 
     def matches(self, entry: HistoryEntry) -> bool:
+        """Return whether the event passes all fields of this filter."""
         return (
             (not self.task or entry.task == self.task)
             and (not self.node or self.node in (entry.node, entry.node_name))
@@ -40,6 +41,7 @@ class EventFilter(NamedTuple):
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `events`."""
     examples = [
         "ariacluster events",
         "ariacluster events --since 2h --node nas",
@@ -131,12 +133,16 @@ async def _past_entries(
 
 
 async def _newest_number(client: NodeClient, after: int) -> int:
-    """Return the number to follow from. Events that don't match the filter count, too."""
+    """Return the number of the latest event, or `after` if that is higher. `--follow` starts from there.
+
+    Events that don't match the user's filter count, too.
+    """
     latest = await client.history(limit=1)
     return max([after, *(entry.seq for entry in latest)])
 
 
 async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
+    """Print each matching event after the number `newest` as it happens, until canceled."""
     from ariacluster.client.events import Disconnected, EventStream, check_refusal
 
     problem = ""
@@ -174,7 +180,7 @@ def _parse_kind(typed: str) -> str:
 
 
 def _parse_since(text: str | None) -> tuple[int, datetime | None]:
-    """Return an event number and a time; only later events are shown."""
+    """Parse `--since` into an event number and a time, of which at most one is set; the other is 0 or None."""
     if text is None:
         return 0, None
     if text.isascii() and text.isdigit() and len(text) < 16:

@@ -34,6 +34,7 @@ Target = Annotated[
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `join`."""
     examples = [
         "ariacluster join      # the other cluster on this network",
         "ariacluster join nas  # also in another subnet",
@@ -62,7 +63,7 @@ async def join(
     async def join_with(node: RunningNode) -> int:
         return await _join_at(node.url, invocation, target, yes)
 
-    # The node's own messages would run through the question, so it is started quietly first.
+    # The node's own output would get mixed up with the question. So a quiet temporary node joins first, and `up` follows.
     arguments = [*as_arguments(options), *(["--config", str(config)] if config else [])]
     # With an address, a new node doesn't join another cluster or create one meanwhile.
     quiet_arguments = [*arguments, "--no-ui", *(["--join", address] if address else [])]
@@ -79,14 +80,20 @@ async def join(
 
 
 def _cancel_on_hangup() -> None:
-    """Cancel the current task when the terminal is closed. The default would end this process, and leave its node behind."""
+    """Cancel the current asyncio task when the terminal is closed, so that it stops its temporary node.
+
+    By default, SIGHUP would end this process at once, and leave the node running.
+    """
     task = asyncio.current_task()
-    if task and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # `nohup` ignores it
+    if task and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # Under `nohup`, the signal stays ignored.
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, task.cancel)
 
 
 async def _url_of_running_node(options: dict[str, Any], config: Path | None) -> str:
-    """Return the URL of the node on this machine; empty if none runs. Raises `InvalidInput` if the options are for another."""
+    """Return the URL of the node on this machine, or an empty string if none runs.
+
+    Raises `InvalidInput` if that node runs with other settings than the given options ask for.
+    """
     given = given_settings(options)
     wanted = node_settings.load(given, os.environ, config).for_other_programs()
     nodes = local_nodes.running()
@@ -94,7 +101,8 @@ async def _url_of_running_node(options: dict[str, Any], config: Path | None) -> 
     # The system service has another data folder than its user would choose. Only `--data` asks for a second node.
     candidates = with_same_data if with_same_data or "data" in given else nodes
     if not candidates:
-        # A node of another user, or in a container, is not listed. It says who may make it join.
+        # A node of another user, or in a container, is not registered, but may answer at the default port. If this user may
+        # not make it join, its error says who may.
         wants_second_node = "data" in given or "port" in given
         return LOCAL if not wants_second_node and await is_node(LOCAL) else ""
     node = candidates[0]

@@ -24,13 +24,14 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.task_resources import FILE_STATES, LiveResource, TaskFileResource, TaskResource
 
 SHOWN_FILES = 20
-"""Files of a group that fit on a screen together with its details."""
+"""How many files of a group `show` lists. They fit on one screen together with the other details."""
 
 FILE_CHOICES = ("all", *FILE_STATES)
 """The values of `show --files`."""
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the commands `ls`, `show` and `watch`."""
     ls_examples = [
         "ariacluster ls",
         "ariacluster ls --status failed,pending --sort -updated",
@@ -160,15 +161,18 @@ async def show(
 
 
 async def _print_details(output: Output, client: NodeClient, task_id: str, explained: set[str]) -> TaskResource:
-    """Print a task and return it. With `-o json`, only return it. `explained` collects the reasons about offline nodes."""
+    """Print the details of a task, and return the task. With `-o json`, only return it.
+
+    `explained` collects the reasons about offline nodes that were printed, so that each appears for one task only.
+    """
     task = await client.task(task_id)
     if task.locations:
         with suppress(AriaClusterError):
-            await client.files(task.id)  # This makes the node look whether they are still there.
+            await client.files(task.id)  # Listing the files makes the node check whether they still exist.
         task = await client.task(task.id)
     if output.for_people:
         shown = task
-        if task.is_out_of_reach:  # Once is enough, because each location says that it is offline.
+        if task.is_out_of_reach:  # The reason is printed only once, because each location also says that it is offline.
             shown = replace(task, reason="") if task.reason in explained else task
             explained.add(task.reason)
         details = task_details(shown, output.width, datetime.now(UTC), live=await _live_details(client, task))
@@ -202,7 +206,7 @@ async def _group_files(client: NodeClient, task: TaskResource) -> list[Text]:
     count = task.group.file_count
     status = "failed" if count > SHOWN_FILES and task.group.files_by_status.get("failed") else ""
     files: list[TaskFileResource] = []
-    with suppress(AriaClusterError):  # the other details are still worth showing
+    with suppress(AriaClusterError):  # The other details are worth showing even without the files.
         async for page in client.file_pages(task.id, limit=SHOWN_FILES, status=status):
             files += page.files
             if len(files) >= SHOWN_FILES:

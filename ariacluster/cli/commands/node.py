@@ -30,6 +30,7 @@ Node = Annotated[
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command group `node`."""
     examples = [
         "ariacluster node status                       # load, disk and address of each",
         "ariacluster node set nas --download-limit 5M  # limit the speed of one",
@@ -134,8 +135,10 @@ async def set_(
 
 
 async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: NodeResource) -> int:
-    """Print the remaining tasks whenever they change. Tasks that only this node can run don't end the wait: a suitable node
-    may still join."""
+    """Wait until a draining node has no tasks left, print each change, and return the exit code.
+
+    The wait also goes on for tasks that only this node can run, because a suitable node may still join.
+    """
     output, printed = invocation.output, ""
     try:
         while True:

@@ -78,7 +78,7 @@ async def rm(
 
 
 def _check_allowed(plan: RemovalResource, *, force: bool) -> None:
-    """Raise the error that the node would answer with, before the user has answered any question."""
+    """Raise the error with which the node would refuse the removal, so that the user isn't asked questions in vain."""
     if plan.online and not force:
         raise Conflict("node_error.online", node=plan.node.name)
     if plan.recovery_refusal:
@@ -88,7 +88,10 @@ def _check_allowed(plan: RemovalResource, *, force: bool) -> None:
 
 
 async def _resolve_target(client: NodeClient, plan: RemovalResource, deliver_to: str) -> str:
-    """Return the value of `--deliver-to` for the API. It is checked here, too, because a recovery can't be undone."""
+    """Return the value of `--deliver-to` for the API. Raises `InvalidInput` if it names no remaining node.
+
+    The node checks that, too, but only after a recovery of the cluster, which can't be undone.
+    """
     if deliver_to in (STAY, plan.node.name, plan.node.id):
         return plan.node.name if deliver_to else STAY
     others = [node for node in await client.nodes() if node.id != plan.node.id]
@@ -101,7 +104,10 @@ async def _resolve_target(client: NodeClient, plan: RemovalResource, deliver_to:
 
 
 def _ask_target(output: Output, plan: RemovalResource, yes: bool) -> str:
-    """Ask where files go from now on. No answer is right for everybody, so `--yes` doesn't choose one."""
+    """Ask where the files that were meant for the removed node should go from now on.
+
+    No answer is right for everybody, so `--yes` doesn't choose one: it gets an error that lists the options.
+    """
     choices = plan.choices
     if yes or not prompt.can_ask(output):
         for target, label in choices.items():

@@ -18,6 +18,7 @@ from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import SettingsPatch
 
 LIMITS = "origin_limits"
+"""The one setting that has a value per server. Users write it as `origin_limits.HOST=N`."""
 DEFAULT = "default"
 """The value that resets a setting."""
 
@@ -55,11 +56,11 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
     "duration": _parse_duration,
     "switch": _parse_switch,
 }
-"""By kind of setting. The second argument is the key, for the error message."""
+"""The function that parses a typed value, by the kind of setting. It gets the text, and the key for its error message."""
 
 
 def _complete_pair(ctx: typer.Context, incomplete: str) -> list[str]:
-    """Return the keys, or the values of `strategy`."""
+    """Complete `KEY=VALUE` in a shell: offer the keys of the settings, or the values of `strategy`."""
     # Bash splits KEY=VALUE into three words, and replaces only the value.
     previous = [word for word in ctx.params["pairs"] or () if word != "="]
     if previous and previous[-1] in SETTINGS:
@@ -67,12 +68,13 @@ def _complete_pair(ctx: typer.Context, incomplete: str) -> list[str]:
     if incomplete.startswith("strategy="):
         return [f"strategy={strategy.value}" for strategy in Strategy]
     keys = [f"{key}." if key == LIMITS else f"{key}=" for key in SETTINGS if key.startswith(incomplete)]
-    if len(keys) == 1:  # shells add a space after a single match, so offer a second one
+    if len(keys) == 1:  # A shell would add a space after a single match, so a second one is offered.
         keys.append(keys[0] + ("HOST=N" if keys[0] == f"{LIMITS}." else DEFAULT))
     return keys
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `settings`."""
     examples = [
         "ariacluster settings                 # all, with values and meaning",
         "ariacluster settings deliver_to=nas  # where finished files go",
@@ -171,7 +173,7 @@ def _unknown_setting(key: str, hint: str) -> typer.BadParameter:
 
 
 def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
-    """Return the values that apply while the cluster has none, by the name of the node that they come from."""
+    """Return each node's own value, by node name, for a setting that the nodes decide unless the cluster sets it."""
     if key == "slots":
         return {node.name: node.total_slots for node in nodes}
     if key in ("node_timeout", "forget_after"):
@@ -181,7 +183,10 @@ def _of_nodes(key: str, nodes: list[NodeResource]) -> dict[str, Any]:
 
 
 def _in_effect(key: str, settings: ClusterSettings, nodes: list[NodeResource]) -> Any:
-    """Return the value of a setting, or one for each node if they differ."""
+    """Return the value of a setting that applies now: the cluster's, or else that of the nodes.
+
+    If the nodes have different values, return a dict of them by node name.
+    """
     if key == "deliver_to":  # `here` is stored as the id of a node.
         return next((node.name for node in nodes if node.id == settings.deliver_to), settings.deliver_to)
     if (value := getattr(settings, key)) is not None:

@@ -10,6 +10,7 @@ from ariacluster.cli.views.cluster_view import overview, status_document
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `status`."""
     examples = [
         "ariacluster status",
         "ariacluster status --watch",

@@ -22,6 +22,7 @@ from ariacluster.protocol.task_resources import TaskResource
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `sync`."""
     examples = [
         "ariacluster sync photos --dry-run",
         "ariacluster sync photos --replace --watch",
@@ -51,7 +52,7 @@ async def sync(
     request = SyncRequest(replace=replace_changed, exclude=exclude or [], dry_run=dry_run, force=force)
 
     def can_sync(task: TaskResource) -> bool:
-        """A list of links has no source to compare with."""
+        """Return whether the task is a group with a source to list again. A list of links has none, but takes `--exclude`."""
         return task.group is not None and bool(task.group.source or exclude)
 
     async with invocation.client() as client:

@@ -24,43 +24,50 @@ from ariacluster.node_settings import PATHS, Settings
 NAME = "ariacluster.service"
 
 UNIT_PROGRAM = "/opt/ariacluster/bin/ariacluster"
-"""The program in the unit files; replaced by the one that is installed."""
+"""The path of `ariacluster` in the templates of the unit files. `install` replaces it with the real path."""
 
 SYSTEMD_RUNS = Path("/run/systemd/system")
 """This folder exists if the machine was started with systemd; see sd_booted(3)."""
 
 USER = "ariacluster"
-"""Runs the system service."""
+"""The user account that runs the system service."""
 
 SYSTEM_FOLDERS = {"dir": "/srv/aria-cluster", "data": "/var/lib/ariacluster"}
 """The default folders of the system service, as they are in its unit file."""
 
 UNIT_PATHS = re.compile("|".join([UNIT_PROGRAM, *SYSTEM_FOLDERS.values()]))
+"""Matches the paths in a template of a unit file that `install` replaces."""
 
 UNIT_ESCAPES = str.maketrans({"%": "%%", "\\": "\\\\", '"': '\\"'})
-"""For a path between quotes; see systemd.syntax(7)."""
+"""The escapes that a path needs between quotes in a unit file; see systemd.syntax(7)."""
 
 HIDDEN_FOLDERS = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-"""The sandbox of the system service hides these (`ProtectHome`, `PrivateTmp`)."""
+"""The folders that the system service can't see, because of `ProtectHome` and `PrivateTmp` in its unit file."""
 
 
 class Service(NamedTuple):
-    """The service of the system or of a user. `scope`: the option that selects it for systemctl and journalctl."""
+    """The files of the node's systemd service, which belongs either to the system or to a user."""
 
     unit: Path
+    """The path at which the unit file is installed."""
     template: str
+    """The name of the unit file's template in `cli/systemd`."""
     settings_file: Path
     scope: str
+    """The option that selects this service for systemctl and journalctl: `--system` or `--user`."""
 
     @property
     def is_system(self) -> bool:
+        """Whether this is the service of the whole machine, rather than that of a user."""
         return self.scope == "--system"
 
     def systemctl(self, *words: str) -> None:
+        """Run systemctl with these arguments in the service's scope. Raises `StartFailed` if it fails."""
         _run("systemctl", self.scope, *words)
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command group `service`."""
     examples = [
         "ariacluster service install                   # start a node now, and whenever you log in",
         "ariacluster service install --dir /mnt/media  # choose or change its download folder",
@@ -74,6 +81,7 @@ def add_to(app: typer.Typer) -> None:
 
 
 def _service() -> Service:
+    """Return the service that this command manages: the system's for root, and otherwise this user's."""
     if os.geteuid() == 0:
         return Service(Path("/etc/systemd/system", NAME), NAME, Path("/etc/ariacluster/node.toml"), "--system")
     file = node_settings.user_file()
@@ -104,7 +112,7 @@ async def install(
         _check_visible(changes)
         saved = node_settings.read_file(file, changes) if file else {}
         changes |= {key: folder for key, folder in SYSTEM_FOLDERS.items() if not (saved | changes).get(key)}
-    settings = node_settings.load(changes, {}, file)  # the service doesn't get this shell's environment
+    settings = node_settings.load(changes, {}, file)  # The service doesn't get this shell's environment.
     try:
         if changes or not file:
             node_settings.update_file(service.settings_file, changes)
@@ -138,7 +146,7 @@ async def remove(invocation: Invocation) -> None:
 
 
 def _check_systemd(service: Service, arguments: list[str]) -> None:
-    """Raise `StartFailed` with the other ways to run a node, unless systemd answers. `arguments`: the options of the node."""
+    """Raise `StartFailed` if systemd doesn't answer. The error suggests other commands, with the node's `arguments`."""
     try:
         service.systemctl("show", "--property=Version")
     except StartFailed as error:
@@ -157,7 +165,10 @@ def _check_systemd(service: Service, arguments: list[str]) -> None:
 
 
 def _program() -> str:
-    """Return the path of `ariacluster`. The system service cannot read home folders."""
+    """Return the full path of the program `ariacluster`.
+
+    For the system service, raise `StartFailed` if it is in a home folder, which that service can't read.
+    """
     program = str(Path(find_program("ariacluster") or "ariacluster").resolve())
     if os.geteuid() == 0 and program.startswith(("/home/", "/root/", "/run/user/")):
         raise StartFailed(
@@ -173,7 +184,10 @@ def _with_absolute_paths(values: dict[str, Any]) -> dict[str, Any]:
 
 
 def _usual_hf_cache(service: Service) -> str:
-    """Return the value of `hf_cache` that means this user's cache in the service, which lacks this shell's environment."""
+    """Return the value to save for `--hf-cache on`, so that the service uses the same cache as this user's programs.
+
+    That is the cache's path if this shell's environment has moved it, because the service doesn't get that environment.
+    """
     if service.is_system:
         raise ConfigError(
             "The system service can't use the cache in your home folder. Use --hf-cache /srv/huggingface, and set "
@@ -184,8 +198,11 @@ def _usual_hf_cache(service: Service) -> str:
 
 
 def _saved_hf_cache(file: Path | None) -> Path | None:
+    """Return the Hugging Face cache that the existing settings file names; None if it names none or is invalid."""
     others = node_settings.FIELDS.keys() - {"hf_cache"}
-    with contextlib.suppress(ConfigError):  # The new settings may correct the file.
+    with contextlib.suppress(
+        ConfigError
+    ):  # An invalid value is no error here, because the new settings may correct it.
         return Settings(**node_settings.read_file(file, others)).hf_cache_folder if file else None
     return None
 
@@ -216,12 +233,15 @@ def _prepare_system(settings_file: Path, settings: Settings) -> None:
     for folder, mode in folders:
         if folder and not folder.exists():
             folder.mkdir(mode, parents=True)
-            with contextlib.suppress(PermissionError):  # a file system without owners
+            with contextlib.suppress(PermissionError):  # Some file systems, such as FAT, have no owners.
                 os.chown(folder, user.pw_uid, user.pw_gid)
 
 
 def _write_unit(service: Service, program: str, settings: Settings, former_cache: Path | None) -> None:
-    """The node may also write to its `former_cache`, so that it can remove its links there."""
+    """Write the service's unit file from its template, with the real paths of the program and the folders.
+
+    The node may also write to `former_cache`, its previous Hugging Face cache, so that it can remove its links there.
+    """
     paths = {
         UNIT_PROGRAM: program,
         SYSTEM_FOLDERS["dir"]: str(settings.download_folder),
@@ -245,7 +265,7 @@ def _start(service: Service) -> None:
         service.systemctl("restart", NAME)
     except StartFailed as error:
         reasons = [error.detail]
-        with contextlib.suppress(StartFailed):  # not every user may read the journal
+        with contextlib.suppress(StartFailed):  # Not every user may read the journal.
             log = _run("journalctl", service.scope, f"--unit={NAME}", since, "--output=cat")
             reasons += re.findall("^error: (.*)", log, re.MULTILINE)
         raise StartFailed(f"The service is installed, but the node can't start. {reasons[-1]}") from None

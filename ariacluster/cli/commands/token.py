@@ -14,6 +14,7 @@ from ariacluster.client.address import TOKEN_VARIABLE
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command group `token`."""
     examples = ["ariacluster token create sonarr", "ariacluster token create laptop --admin"]
     tokens = group("token", "Create and revoke the tokens of a locked cluster.", examples)
     app.add_typer(tokens)

@@ -1,4 +1,4 @@
-"""`ui`: print and open a one-time link that shows the web app that a browser belongs to the node's owner."""
+"""`ui`: print and open a one-time link that logs a browser in to the web app as the node's owner."""
 
 import asyncio
 import contextlib
@@ -26,10 +26,11 @@ from ariacluster.domain.member import host_port
 from ariacluster.protocol.lock import LoginLinkResource
 
 OPENER_TIMEOUT_S = 1.0
-"""An opener that finds no browser has failed by then."""
+"""Seconds to wait for `xdg-open` or `open` to fail. If it finds no browser, it has exited by then."""
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `ui`."""
     command(app, "ui", examples=["ariacluster ui"])(ui)
 
 
@@ -42,7 +43,8 @@ async def ui(invocation: Invocation) -> None:
     output = invocation.output
     node_url, owner_token = await asyncio.to_thread(local_nodes.owner_access, locate(invocation.url_option, os.environ))
     link = await _create_link(node_url, owner_token or configured_token(os.environ))
-    # Any other server, such as another user's at the default port, could make us open a link of its choice.
+    # The link is opened only for this user's own node. Any other server, such as another user's at the default port, could
+    # answer with a link of its choice.
     opener = find_opener(os.environ) if owner_token and output.for_people else None
     bind = await asyncio.to_thread(_bind_address, node_url)
     url = reachable_url(link.url, bind, os.environ, opens_here=opener is not None)
@@ -70,7 +72,7 @@ async def _create_link(node_url: str, token: str) -> LoginLinkResource:
 
 
 def _bind_address(node_url: str) -> str:
-    """Return the address on which the node listens; empty if it is unknown. Blocking."""
+    """Return the address on which the local node at this URL listens; empty if it is unknown. This blocks on reading files."""
     for node in local_nodes.running():
         if urlsplit(node.url).port == urlsplit(node_url).port:
             return str(node.settings.get("bind", ""))
@@ -102,8 +104,10 @@ def _ssh_server_address(environ: Mapping[str, str], *, with_ipv6: bool) -> str:
 
 
 def find_opener(environ: Mapping[str, str]) -> str | None:
-    """Return the program that opens a link on the user's desktop, if there is one. Python's `webbrowser` would also start a
-    text browser, which takes over the terminal."""
+    """Return the program that opens a link on the user's desktop, or None if there is none.
+
+    Python's `webbrowser` is not used, because it would also start a text browser, which takes over the terminal.
+    """
     is_remote = "SSH_CONNECTION" in environ or "SSH_TTY" in environ
     # With sudo, the browser would run as root.
     if is_remote or "SUDO_USER" in environ:
@@ -115,7 +119,10 @@ def find_opener(environ: Mapping[str, str]) -> str | None:
 
 
 def _open(opener: str, url: str) -> bool:
-    """Start the opener away from the terminal. Return False if it fails at once; it may run as long as the browser."""
+    """Open the URL with `opener`, detached from the terminal. Return False if the program fails at once.
+
+    This doesn't wait for the program's end, because it may run as long as the browser does.
+    """
     nothing = subprocess.DEVNULL
     try:
         process = subprocess.Popen([opener, url], stdin=nothing, stdout=nothing, stderr=nothing, start_new_session=True)
@@ -127,6 +134,7 @@ def _open(opener: str, url: str) -> bool:
 
 
 def _explain_address(output: Output, url: str) -> None:
+    """Tell the user how to open the link by hand, such as through an SSH tunnel if it is a loopback address."""
     parts = urlsplit(url)
     if parts.hostname in ("localhost", "::1") or str(parts.hostname).startswith("127."):
         tunnel = f"ssh -L {parts.port}:{parts.netloc} {socket.gethostname()}"

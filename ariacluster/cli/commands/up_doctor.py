@@ -1,4 +1,4 @@
-"""`up` and `doctor`: each replaces this process with another program, which this package must not import."""
+"""`up` and `doctor`: each replaces this process with a program of the node package, which the CLI must not import."""
 
 import importlib.util
 import os
@@ -23,7 +23,10 @@ class PassThroughCommand(TyperCommand):
 
 
 class CheckedCommand(CommandWithSections):
-    """A command that passes its arguments on, but answers `--help` and wrong usage itself: a node is slow to import."""
+    """A command that passes its arguments on to another program, but handles `--help` and usage errors itself.
+
+    That is much faster than starting the node's program for them.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         super().parse_args(ctx, list(args))
@@ -32,6 +35,7 @@ class CheckedCommand(CommandWithSections):
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the commands `up` and `doctor`."""
     examples = ["ariacluster up", "ariacluster up --dir ~/Media --tag place=attic"]
     app.command(cls=CheckedCommand, epilog=example_text(examples))(up)
     options = "[OPTIONS of the node]"

@@ -14,7 +14,7 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import bar
 from ariacluster.cli.task_selection import Selection, select, with_selection
-from ariacluster.cli.task_watch import Watch, follow
+from ariacluster.cli.task_watch import View, Watch, follow
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.task_view import obstacles
 from ariacluster.client.client import MAX_IDS, NodeClient
@@ -34,32 +34,36 @@ MARKS = {
     "damaged": ("✗", "red"),
     "unchecked": ("?", "yellow"),
 }
-"""By result of a copy, from the best to the worst."""
+"""The symbol and style for each result that the check of a copy can have, from the best result to the worst."""
 
 
 class CheckedCopy(msgspec.Struct, frozen=True):
-    """`result` is a key of `MARKS`. `reason`: what was found, or why the copy could not be checked."""
+    """The result of checking a task's files on one node."""
 
     node: str
     path: str
     result: str
+    """One of the keys of `MARKS`, such as `intact` or `damaged`."""
     reason: str = ""
+    """What was found, or why the copy could not be checked."""
     files: list[str] = []
     """The names of a group's latest files that were found missing or changed."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The result for one task. `ok`: a copy could be checked, and all that were are intact now. `reason`: what keeps the
-    task from having its files or copies."""
+    """The result of checking all copies of one task."""
 
     id: str
     name: str
     ok: bool
+    """Whether at least one copy could be checked, and all checked copies are intact now."""
     copies: list[CheckedCopy]
     reason: str = ""
+    """What keeps the task from having its files or its copies, if anything does."""
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `verify`."""
     examples = [
         "ariacluster verify debian.iso",
         "ariacluster verify  # all downloads that have files",
@@ -93,7 +97,7 @@ async def verify(invocation: Invocation, selection: Selection) -> int:
 
 
 async def _start_given(client: NodeClient, ids: list[str]) -> list[TaskResource]:
-    """Start the checks, and return the tasks as they were before."""
+    """Have the nodes start to check the tasks with these ids, and return the tasks as they were before."""
     tasks = {task.id: task for task in [await client.task(task_id) for task_id in ids]}
     for task_id in tasks:
         await client.run_action(task_id, "verify")
@@ -101,7 +105,7 @@ async def _start_given(client: NodeClient, ids: list[str]) -> list[TaskResource]
 
 
 async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
-    """Like `_start_given`, for the matching tasks that have files."""
+    """Have the nodes start to check the matching tasks that have files, and return these tasks as they were before."""
     tasks = {task.id: task async for task in client.each_matching(matching) if _copies(task)}
     ids, started = list(tasks), []
     for start in range(0, len(ids), MAX_IDS):
@@ -116,7 +120,7 @@ class Verification(Watch):
         super().__init__(client)
         self._before = {task.id: task for task in before}
         self._findings: dict[tuple[str, str], str] = {}
-        """By task and node id."""
+        """The damage that was seen in each copy, by task id and node id. It is remembered after the repair, for the report."""
         self._names: dict[tuple[str, int], str] = {}
         """The paths of the lost files of groups, by task id and number."""
         self.tasks = dict(self._before)
@@ -126,7 +130,7 @@ class Verification(Watch):
     async def refresh(self) -> tuple[list[TaskResource], list[TaskResource]]:
         done, removed = await super().refresh()
         for group in (task for task in done if task.group):
-            with suppress(AriaClusterError):  # the report then has the numbers of the files
+            with suppress(AriaClusterError):  # Without the names, the report shows the files' numbers.
                 for number in {number for copy in _copies(group) for number in self._lost_files(group, copy)}:
                     page = await self._client.files(group.id, after=number - 1, limit=1)
                     self._names |= {(group.id, file.index): file.name for file in page.files}
@@ -144,10 +148,11 @@ class Verification(Watch):
         return [task for task in seen if self.is_done(task)]
 
     def report(self, task: TaskResource) -> Report:
+        """Return the result of the check for one task, from its latest state."""
         copies = []
         for copy in _copies(task):
             names = [self._name(task, number) for number in self._lost_files(task, copy)] if task.group else []
-            if copy.status == CopyState.DAMAGED:  # Otherwise, its reason names them.
+            if copy.status == CopyState.DAMAGED:  # For any other copy, `reason` already names the kept files.
                 names += copy.kept_files
             copies.append(CheckedCopy(copy.node.name, copy.path, *self._result(task, copy), files=names))
         results = {copy.result for copy in copies} - {"unchecked"}
@@ -155,13 +160,14 @@ class Verification(Watch):
         return Report(task.id, task.name, bool(results) and results.isdisjoint(("damaged", "kept")), copies, reason)
 
     def progress(self) -> tuple[int, int]:
-        """Return the bytes that are checked, and all bytes."""
+        """Return how many bytes are checked so far, and how many are to be checked in all."""
         started = (task for task in self.tasks.values() if task is not self._before[task.id])
         copies = [(copy, task.total_bytes) for task in started for copy in _copies(task) if copy.online]
         done = sum(min(copy.verified_bytes, size) if copy.verifying else size for copy, size in copies)
         return done, sum(size for _, size in copies)
 
     def _result(self, task: TaskResource, copy: LocationResource) -> tuple[str, str]:
+        """Return the result for one copy, which is a key of `MARKS`, and the reason for it."""
         has_lost_files = copy.status == CopyState.PARTIAL and copy.lost_files and not copy.verifying
         if copy.status == CopyState.DAMAGED or has_lost_files:
             return "damaged", copy.reason
@@ -177,9 +183,10 @@ class Verification(Watch):
         self._findings |= {(task.id, copy.node.id): copy.reason for copy in task.damaged}
 
     def _finding(self, task: TaskResource, copy: LocationResource) -> str:
+        """Return the damage that this check has found in a copy, even if it is repaired by now; empty if there was none."""
         if finding := self._findings.get((task.id, copy.node.id)):
             return finding
-        # A small file is repaired between two requests.
+        # A small file may have been repaired between two polls, so its damage was never seen. `lost_files` still shows it.
         numbers = self._lost_files(task, copy)
         return f"{self._name(task, numbers[-1])} replaces a file that was missing or changed." if numbers else ""
 
@@ -196,8 +203,8 @@ class Verification(Watch):
         return self._names.get((task.id, number), f"File {number}")
 
 
-class VerificationView:
-    """Prints each task when it is done, and the progress of all."""
+class VerificationView(View):
+    """The view of `verify`. It prints each task's report when its check is done, and the total progress meanwhile."""
 
     def __init__(self, output: Output, verification: Verification) -> None:
         self.reports: list[Report] = []

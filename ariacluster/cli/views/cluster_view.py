@@ -63,14 +63,18 @@ class StatusDocument(StatusResource, frozen=True, kw_only=True):
 
 
 def status_document(status: StatusResource, nodes: Sequence[NodeResource]) -> StatusDocument:
+    """Combine the cluster's status and its nodes into the output of `status -o json`."""
     fields = {name: getattr(status, name) for name in status.__struct_fields__}
     return StatusDocument(**fields, nodes=list(nodes))
 
 
 def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
-    """Return the cluster, its nodes and the number of tasks."""
+    """Return the output of `status`: the cluster's header, a table of its nodes, its problems, and the numbers of tasks."""
     lines = [*header_lines(status, nodes, width), *mode_lines(status, nodes, width), Text()]
-    rows = [[_leader_mark(n), Cell(n.name, "bold"), node_state(n.shown_status), _slots(n), *_load(n)] for n in nodes]
+    rows = [
+        [_leader_mark(node), Cell(node.name, "bold"), node_state(node.shown_status), _slots(node), *_load(node)]
+        for node in nodes
+    ]
     lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
     lines.extend(drain_lines(nodes, width))
     lines.extend(cluster_problem_lines(status, nodes, width))
@@ -79,6 +83,7 @@ def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) 
 
 
 def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list[Text]:
+    """Return the output of `node status`: a row for each node, then the progress of draining and the nodes' problems."""
     names = [node.name for node in nodes]
     rows = [
         [
@@ -137,9 +142,10 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
 
 
 def cluster_problem_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
-    """Return the problems of the cluster, and those of nodes that they don't mention yet."""
+    """Return the problems of the cluster, and each node's problem unless one of the cluster's already includes it."""
     unmentioned = [node for node in nodes if not any(node.problem in problem for problem in status.problems)]
     lines = node_problem_lines(unmentioned, width)
+    # Working alone or in private is normal for a laptop. The first problem then only describes that, and is no warning.
     is_calm = status.cluster.works_alone or status.cluster.private
     for position, problem in enumerate(status.problems):
         mark, style = ("· ", "") if position == 0 and is_calm else ("! ", "yellow")
@@ -160,12 +166,12 @@ def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: i
         leader = Text(f"{plain(status.node.name)} works on its own")
     else:
         leader = Text("electing a leader" if cluster.id else "not in a cluster yet", style="yellow")
-    leadership = flow([leader, *(Text(one, style="dim") for one in _absences(nodes))], width, indent=2)
+    leadership = flow([leader, *(Text(phrase, style="dim") for phrase in _absences(nodes))], width, indent=2)
     return [*flow([name, down, up, slots_used], width, indent=2), *leadership]
 
 
 def _absences(nodes: Sequence[NodeResource]) -> list[str]:
-    """Return phrases such as `laptop is asleep`."""
+    """Return phrases about the nodes that are offline, asleep or stopped, such as `laptop is asleep`."""
     phrases = []
     for state in ("offline", "asleep", "stopped"):
         if names := [plain(node.name) for node in nodes if node.shown_status == state]:
@@ -175,8 +181,8 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
 
 
 def mode_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
-    """Return who can use the cluster, and its id."""
-    if not status.cluster.id:  # it depends on the cluster that this node joins
+    """Return a sentence about who can use the cluster (open, locked or private), followed by the cluster's id."""
+    if not status.cluster.id:  # Who can use this node depends on the cluster that it has yet to join.
         return []
     if status.cluster.private:
         text = "private: only this machine and the other nodes can use this node"
@@ -262,7 +268,7 @@ def drain_sentence(node: NodeResource) -> str:
 
 
 def drain_warnings(node: NodeResource) -> list[str]:
-    """Return what speaks against switching off a node that is draining, and what to do about it."""
+    """Return the reasons not to switch off a draining node yet, and what to do about them."""
     if node.drain_until is None or node.stays_drained or node.status == "offline":
         return []
     advice = ["To keep a download within reach: ariacluster move ID --to NODE"] if node.only_copies else []
@@ -270,6 +276,7 @@ def drain_warnings(node: NodeResource) -> list[str]:
 
 
 def drain_warning_lines(node: NodeResource, width: int) -> list[Text]:
+    """Return the `drain_warnings` of a node as indented yellow lines."""
     texts = (Text(plain(warning), style="yellow") for warning in drain_warnings(node))
     return [line for text in texts for line in indent_wrapped(Text("  "), text, width)]
 
@@ -295,6 +302,7 @@ def _leader_mark(node: NodeResource) -> Cell:
 
 
 def _load(node: NodeResource) -> list[Cell | Text]:
+    """Return the cells for a node's download speed, upload speed, free disk space and CPU usage."""
     online = node.status != "offline"
     return [
         Cell(units.format_speed(node.download_speed), "cyan"),

@@ -3,9 +3,7 @@
 from rich.text import Text
 
 from ariacluster.cli.safe_text import plain, truncate
-from ariacluster.cli.tables_and_bars import (
-    indent_wrapped,
-)
+from ariacluster.cli.tables_and_bars import indent_wrapped
 from ariacluster.protocol.cluster_resources import HistoryEntry
 
 EVENT_ICONS = {
@@ -31,7 +29,7 @@ EVENT_ICONS = {
     **dict.fromkeys(("node_healthy", "node_clock_right", "majority_restored", "cluster_recovered"), ("●", "green")),
     "leader_elected": ("★", "yellow"),
 }
-"""By kind of event; all others get a dot."""
+"""The symbol and style for each kind of event. Other kinds get `OTHER_EVENT_ICON`."""
 
 MIN_WIDTH_FOR_DATE = 60
 
@@ -39,7 +37,7 @@ OTHER_EVENT_ICON = ("·", "bright_black")
 
 
 def event_line(entry: HistoryEntry, width: int, *, short: bool = False) -> Text:
-    """Return an event on one line; `short`: without the date, cut to `width`."""
+    """Return an event on one line. With `short`, the date is left out, and the text is cut to `width`."""
     head = _time_and_icon(entry, short=short)
     sentence = truncate(entry.text, width - head.cell_len) if short else plain(entry.text)
     return head.append(sentence).append(_requested_by(entry), style="dim")

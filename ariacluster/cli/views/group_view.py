@@ -1,4 +1,4 @@
-"""The files of a folder before it is added, and its changes since, and the state of each file."""
+"""Views of a folder download: the preview before it is added, the changes that a sync finds, and the state of each file."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -18,11 +18,12 @@ MISSING_ICON = Icon("!", "yellow")
 
 
 def listing_spinner(output: Output) -> AbstractContextManager[object]:
+    """Return a context manager that shows a spinner on a terminal while the node lists a folder."""
     return output.err_console.status("Listing the files …", spinner="line") if output.live else nullcontext()
 
 
 def describe_files(files: GroupPreview) -> str:
-    """Return number and size, such as `3 files, at least 2.0 GB`."""
+    """Return the number and total size of a folder's files, such as `3 files, at least 2.0 GB`."""
     count = plural(files.file_count, "file")
     if files.unsized_count and not files.total_bytes:
         return f"{count} of unknown size"
@@ -30,7 +31,10 @@ def describe_files(files: GroupPreview) -> str:
 
 
 def preview_lines(preview: GroupPreview) -> list[Text]:
-    """Return the tree, its totals, and where it would go. No name is shortened: users write their patterns from them."""
+    """Return the preview of a folder: the tree of its files, their totals, and where they would be stored.
+
+    No name is shortened, because users write their `--include` and `--exclude` patterns from these names.
+    """
     lines = [Text(plain(f"{'':>8}  {preview.name}/"), style="bold"), *_tree_lines(preview.tree)]
     if hidden := preview.file_count - sum(not entry.is_folder for entry in preview.tree):
         lines.append(Text(f"{'':>8}  … and {plural(hidden, 'more file')}", style="dim"))
@@ -81,7 +85,7 @@ def skipped_lines(skipped: SkippedResource) -> list[str]:
 
 
 def note_odd_entries(output: Output, changes: Changes) -> None:
-    """Name the entries that are skipped or renamed."""
+    """Tell the user which entries of the server's folder are skipped or renamed."""
     for line in skipped_lines(changes.skipped):
         output.say(f"Skipped {line}")
     if count := changes.skipped.blocking_count:
@@ -96,7 +100,10 @@ def note_odd_entries(output: Output, changes: Changes) -> None:
 
 
 def change_lines(changes: Changes, *, replace: bool, new_keepers: Sequence[str] = ()) -> list[Text]:
-    """Return a line for each file that differs from the source, then the totals."""
+    """Return the result of a sync: a line for each file that differs from the source, then the totals and some notes.
+
+    `replace` says whether changed files are downloaded again. `new_keepers` names further nodes that get the folder.
+    """
     lines: list[Text] = []
     totals = []
     for label, files, style in (
@@ -115,18 +122,21 @@ def change_lines(changes: Changes, *, replace: bool, new_keepers: Sequence[str] 
     if not (totals or new_keepers):
         totals.append("Nothing new")
     totals.append(f"{format_count(changes.unchanged_count)} unchanged")
-    unverified = plural(changes.unverified_count, "file")
-    mixed = plural(changes.mixed_count, "file")
-    notes = {
-        f"The folder also goes to {plain(', '.join(new_keepers))}. Nodes that have it keep it.": new_keepers,
-        f"The server gives no checksum or date for {unverified}, so a change may go unnoticed.": changes.unverified_count,
-        "Changed files keep their old content. Use --replace to download them again.": changes.changed.count
-        and not replace,
-        f"Warning: you get {mixed} from a newer commit. The model may not work without --replace.": changes.mixed_count,
-        "Files that are gone from the source stay in your folder.": changes.gone.count,
-    }
-    return [
-        *lines,
-        Text(f"{', '.join(totals)}.", style="bold"),
-        *(Text(note) for note, applies in notes.items() if applies),
-    ]
+    notes = _change_notes(changes, replace=replace, new_keepers=new_keepers)
+    return [*lines, Text(f"{', '.join(totals)}.", style="bold"), *map(Text, notes)]
+
+
+def _change_notes(changes: Changes, *, replace: bool, new_keepers: Sequence[str]) -> Iterator[str]:
+    """Yield a sentence for each effect of a sync that the user may not expect."""
+    if new_keepers:
+        yield f"The folder also goes to {plain(', '.join(new_keepers))}. Nodes that have it keep it."
+    if changes.unverified_count:
+        unverified = plural(changes.unverified_count, "file")
+        yield f"The server gives no checksum or date for {unverified}, so a change may go unnoticed."
+    if changes.changed.count and not replace:
+        yield "Changed files keep their old content. Use --replace to download them again."
+    if changes.mixed_count:
+        mixed = plural(changes.mixed_count, "file")
+        yield f"Warning: you get {mixed} from a newer commit. The model may not work without --replace."
+    if changes.gone.count:
+        yield "Files that are gone from the source stay in your folder."

@@ -1,4 +1,4 @@
-"""Task table and task details."""
+"""Views of tasks: the table of `ls` and the details of `show`."""
 
 import shlex
 from collections import Counter
@@ -26,10 +26,10 @@ from ariacluster.protocol.task_resources import (
 )
 
 SHADES = "·░▒▓█"
-"""How many of the pieces behind a cell are downloaded: from none to all."""
+"""The characters for a cell of the piece map, from none of the cell's pieces downloaded to all of them."""
 
 MAX_ROWS = 8
-"""Rows of the piece map; a cell stands for several pieces if there are more."""
+"""The maximum number of rows in the piece map. If a file has more pieces than fit, a cell stands for several."""
 
 MAX_FILES, MAX_SERVERS = 10, 8
 
@@ -40,9 +40,9 @@ def live_details(live: LiveResource, width: int) -> list[Text]:
 
 
 def piece_map(pieces: str, count: int, width: int) -> list[str]:
-    """Return rows of at most `width` cells.
+    """Draw which of a download's `count` pieces are complete, as rows of at most `width` characters.
 
-    `pieces` is aria2's `bitfield`: hexadecimal, the highest bit is the first piece, missing digits are 0.
+    `pieces` is aria2's `bitfield`: hexadecimal, the highest bit is the first piece, and missing digits are 0.
     """
     width = max(1, width)
     bits = "".join(f"{int(digit, 16):04b}" for digit in pieces)
@@ -51,13 +51,22 @@ def piece_map(pieces: str, count: int, width: int) -> list[str]:
     for cell in range(cells):
         start, stop = cell * count // cells, (cell + 1) * count // cells
         share = bits.count("1", start, stop) / (stop - start)
-        # "None" and "all" must be exact; everything else is in between.
-        middle = 1 + min(int(share * (len(SHADES) - 2)), len(SHADES) - 3)
-        shades.append(SHADES[-1] if share == 1 else SHADES[0] if share == 0 else SHADES[middle])
+        shades.append(_shade(share))
     return ["".join(shades[start : start + width]) for start in range(0, cells, width)]
 
 
+def _shade(share: float) -> str:
+    """Return the character for a cell of the piece map. Only a share of exactly 0 or 1 gets the first or last shade."""
+    if share == 0:
+        return SHADES[0]
+    if share == 1:
+        return SHADES[-1]
+    partial = SHADES[1:-1]
+    return partial[min(int(share * len(partial)), len(partial) - 1)]
+
+
 def _node_shares(live: LiveResource, width: int) -> list[Text]:
+    """Return a table of how much each node has fetched of a download that other nodes relay parts of."""
     if not live.nodes:
         return []
     total = sum(node.downloaded for node in live.nodes) or 1
@@ -125,7 +134,8 @@ def _live_files(live: LiveResource, width: int) -> list[Text]:
 def _file_choice(task: TaskResource, live: LiveResource, width: int) -> list[Text]:
     """Return all files of a paused torrent with their numbers, and the commands that choose among them."""
     lines = [Text(), Text("Files", style="bold")]
-    for file in live.files:  # not a table, which would cut off the part in which the names differ
+    # These lines are not a table, because that would cut off the part in which the names differ.
+    for file in live.files:
         facts = f"{file.number:>6}  [{'x' if file.selected else ' '}]  {units.format_size(file.length):>7}  "
         lines.extend(indent_wrapped(Text(facts), Text(plain(file.path)), width))
     return [
@@ -165,14 +175,15 @@ def _more(number: int, noun: str) -> list[Text]:
 
 
 SHORT_ID = 8
-"""Digits of an id in lists. Commands accept any unique prefix."""
+"""How many digits of a task's id a list shows. Commands accept any unique prefix."""
 
 BAR_WIDTH = 10
 
 MAX_NAMES = 3
-"""Downloads that a sentence names."""
+"""The maximum number of downloads that a sentence lists by name, before `and 4 more`."""
 
 UNSYNCED = "only on this node so far; the cluster takes it over later"
+"""The note for a task that a node has changed in standalone mode, and that the cluster doesn't know yet."""
 
 _COLUMNS = [
     Column("ID"),
@@ -197,9 +208,11 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
+    """Return the table of `ls`: a row for each task, with the reason why it waits or has failed."""
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
     reasons = [Cell(_reason_in_list(task), _reason_style(task)) for task in tasks]
-    if width >= PIPE_WIDTH and any(reason.text for reason in reasons):  # one line per task, for grep
+    if width >= PIPE_WIDTH and any(reason.text for reason in reasons):
+        # In a pipe, the reason becomes a column, so that grep finds each task on one line.
         rows = [[*_row(task, ids[task.id], now), reason] for task, reason in zip(tasks, reasons, strict=True)]
         lines = table([*_COLUMNS, Column("REASON", min_width=30)], rows, width)
     else:
@@ -216,7 +229,10 @@ def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whol
 
 
 def _reason_in_list(task: TaskResource) -> str:
-    """Return the note below a row. Its commands say NAME, so that downloads with the same reason share a footnote."""
+    """Return the note below a task's row: why it waits or has failed, or else its sync schedule.
+
+    Suggested commands say `NAME` instead of the task's id, so that downloads with the same reason share a footnote.
+    """
     reason = reason_text(task)
     if task.login_host or (task.needs_login and (task.can_keep or task.hosts_to_trust)):
         return f"{reason} See how: ariacluster show NAME"
@@ -237,12 +253,15 @@ def _reason_style(task: TaskResource) -> str:
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime, footnote: str = "") -> list[Cell | Text]:
-    is_running, progress, speed = task.status in ("downloading", "delivering"), task.progress, task.download_speed
+    is_running = task.status in ("downloading", "delivering")
+    progress, speed = task.progress, task.download_speed
     if task.status == "delivering" and not task.group:
-        total = sum(one.total_bytes for one in task.transfers)
-        progress = 100 * sum(one.completed_bytes for one in task.transfers) / max(1, total)
-        is_running, speed = progress > 0, sum(one.speed for one in task.transfers)
-    has_started, state = is_running or task.completed_bytes > 0, _state_cell(task)
+        total = sum(transfer.total_bytes for transfer in task.transfers)
+        progress = 100 * sum(transfer.completed_bytes for transfer in task.transfers) / max(1, total)
+        is_running = progress > 0
+        speed = sum(transfer.speed for transfer in task.transfers)
+    has_started = is_running or task.completed_bytes > 0
+    state = _state_cell(task)
     status = f"{state.text}*" if task.unsynced else state.text
     return [
         Cell(shown_id, "dim"),
@@ -284,7 +303,7 @@ def reason_text(task: TaskResource) -> str:
         return f"needs a new link: {error}" if task.needs_link and not (task.login_host or task.needs_login) else error
     if task.attention == Trouble.CHOICE:
         return f"choose its files: ariacluster show {task.id}"
-    if task.reason_code.startswith("placement."):  # `show` says why its node was chosen
+    if task.reason_code.startswith("placement."):  # This only says why the task's node was chosen, which is no problem.
         return ""
     return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.", "sync.")) else task.reason
 
@@ -293,12 +312,12 @@ def obstacles(task: TaskResource) -> list[str]:
     """Return a sentence for each node that can't get the task's files now."""
     if task.reason_code == "copy.too_few":
         return [task.reason]
-    blocked = (one for one in task.transfers if one.reason)
-    return [to_text(message("copy.waiting", node=one.node.name, reason=one.reason)) for one in blocked]
+    blocked = (transfer for transfer in task.transfers if transfer.reason)
+    return [to_text(message("copy.waiting", node=transfer.node.name, reason=transfer.reason)) for transfer in blocked]
 
 
 def kept_notes(task: TaskResource) -> list[str]:
-    """Return a sentence for each node on which files of a completed group differ from its download."""
+    """Return a sentence for each node that has kept its own version of some files of a completed group."""
     return [place.reason for place in task.locations if place.kept_files and task.status == "completed"]
 
 
@@ -326,42 +345,75 @@ def _login_arguments(task: TaskResource) -> str:
 
 
 def locations(task: TaskResource) -> list[str]:
-    """Return where the files of a task are and stay, as `scp` reads it: `nas:/srv/downloads/disk.iso`."""
-    # Surplus copies come last, and stay only as far as `copies` needs them.
+    """Return the places of a task's files in the notation of `scp`: `nas:/srv/downloads/disk.iso`.
+
+    Surplus copies, which are about to be deleted, are left out unless the task's `copies` still needs them.
+    """
     needed = len(task.locations) if task.copies == "all" else int(task.copies or 1)
-    kept = (one for place, one in enumerate(task.locations) if not one.surplus or place < needed)
-    return [
-        f"{one.node.name}:{one.path}" + ("" if one.online else f" ({one.offline_reason or 'offline'})") for one in kept
-    ]
+    places = []
+    for position, copy in enumerate(task.locations):  # The API lists surplus copies last.
+        if copy.surplus and position >= needed:
+            continue
+        remark = "" if copy.online else f" ({copy.offline_reason or 'offline'})"
+        places.append(f"{copy.node.name}:{copy.path}{remark}")
+    return places
 
 
 def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveResource | None = None) -> list[Text]:
     """Return all details of a task, with aria2's live data while it runs."""
+    lines = [Text(plain(task.name), style="bold")]
+    for label, value in (*_state_facts(task, now), *_option_facts(task, now)):
+        lines.extend(indent_wrapped(Text(f"  {label:<12}   ", style="dim"), value, width))
+    if live is not None and live.running:
+        lines.extend(live_details(live, width))
+    elif live is not None and live.files:
+        lines.extend(_file_choice(task, live, width))
+    lines.extend(_attempts(task, width, now))
+    if len(task.files) > 1 or not task.locations:
+        lines.extend(_files(task, width))
+    return lines
+
+
+def _state_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
+    """Return the first part of a task's details as labels and values: its state, where its files are, and its links."""
     facts: list[tuple[str, Text]] = [("id", Text(task.id)), ("status", _state_line(task, now))]
     if task.error_message:
         facts.append(("error", Text(plain(task.error_message), style="red")))
-    facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
+    facts += _under_one_label("what to do", (Text(plain(step)) for step in next_steps(task)))
     if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
-        label = "chosen for" if task.node_id else "waiting for" if task.status == "pending" else "reason"
-        if task.reason_code in SERVER_WAITS or task.attention == Trouble.OUTDATED:
-            label = "reason"
-        if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
-            label = "files"
-        facts.append((label, Text(plain(task.reason))))
-    for label, values in (
-        ("saved at", [_copy_line(task, copy) for copy in task.locations]),
-        ("damaged", [_copy_line(task, copy) for copy in task.damaged]),
-        ("transfer to", [_transfer_line(transfer) for transfer in task.transfers]),
-    ):
-        facts.extend(("" if i else label, value) for i, value in enumerate(values))
+        facts.append((_reason_label(task), Text(plain(task.reason))))
+    facts += _under_one_label("saved at", (_copy_line(task, copy) for copy in task.locations))
+    facts += _under_one_label("damaged", (_copy_line(task, copy) for copy in task.damaged))
+    facts += _under_one_label("transfer to", map(_transfer_line, task.transfers))
     if task.node_name:
         facts.append(("node", Text(plain(task.node_name))))
     if task.data_node and task.data_node != task.node_name:
         facts.append(("partial file", Text(plain(task.data_node))))
     if task.status in ("downloading", "queued", "paused") or task.completed_bytes:
         facts.append(("progress", _progress_line(task)))
-    for label, urls in (("url", task.urls[:1]), ("mirrors", task.urls[1:])):
-        facts.extend((label if i == 0 else "", Text(plain(url))) for i, url in enumerate(urls))
+    facts += _under_one_label("url", (Text(plain(url)) for url in task.urls[:1]))
+    facts += _under_one_label("mirrors", (Text(plain(url)) for url in task.urls[1:]))
+    return facts
+
+
+def _under_one_label(label: str, values: Iterable[Text]) -> list[tuple[str, Text]]:
+    """Return a row of details for each value. Only the first row shows the label."""
+    return [(label if position == 0 else "", value) for position, value in enumerate(values)]
+
+
+def _reason_label(task: TaskResource) -> str:
+    """Return the label under which the details show `task.reason`, which depends on what that explains."""
+    if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
+        return "files"
+    if task.reason_code in SERVER_WAITS or task.attention == Trouble.OUTDATED:
+        return "reason"
+    if task.node_id:
+        return "chosen for"
+    return "waiting for" if task.status == "pending" else "reason"
+
+
+def _option_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
+    """Return the second part of a task's details as labels and values: the options that are set, and its dates."""
     options = [
         *(_group_facts(task.group) if task.group else [("file name", task.out)]),
         *(_sync_facts(task, task.group.sync, now) if task.group and task.group.sync else []),
@@ -384,18 +436,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("changed", _format_time(task.updated_at, now)),
         ("cluster", UNSYNCED if task.unsynced else None),
     ]
-    facts.extend((label, Text(plain(value))) for label, value in options if value)
-    lines = [Text(plain(task.name), style="bold")]
-    for label, value in facts:
-        lines.extend(indent_wrapped(Text(f"  {label:<12}   ", style="dim"), value, width))
-    if live is not None and live.running:
-        lines.extend(live_details(live, width))
-    elif live is not None and live.files:
-        lines.extend(_file_choice(task, live, width))
-    lines.extend(_attempts(task, width, now))
-    if len(task.files) > 1 or not task.locations:
-        lines.extend(_files(task, width))
-    return lines
+    return [(label, Text(plain(value))) for label, value in options if value]
 
 
 def _attempt_limit(task: TaskResource) -> str | None:
@@ -437,6 +478,7 @@ def _state_line(task: TaskResource, now: datetime) -> Text:
 
 
 def _copy_line(task: TaskResource, copy: LocationResource) -> Text:
+    """Return the place of one copy of a task's files, with remarks such as `offline` or `being deleted`."""
     line = Text(plain(f"{copy.node.name}:{copy.path}"), style="bold")
     checked = units.format_percent(100 * copy.verified_bytes / max(1, task.total_bytes))
     notes = {
@@ -480,6 +522,7 @@ def _progress_line(task: TaskResource) -> Text:
 
 
 def _attempts(task: TaskResource, width: int, now: datetime) -> list[Text]:
+    """Return the section `Errors` of a task's details, with a line for each failed attempt that is shown."""
     if not task.failures:
         return []
     lines = [Text(), Text("Errors", style="bold")]

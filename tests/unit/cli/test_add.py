@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, TaskRequest, batches
+from ariacluster.cli.commands.add import LONG_LIST, MAX_BYTES, MAX_TASKS, batches
+from ariacluster.cli.commands.add_input import TaskRequest
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task_spec import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.error_documents import Problem
@@ -222,7 +223,7 @@ async def test_file_on_an_offline_node_is_offered_again(
         assert (ran.code, ran.out) == (1, "") and ran.err.count("on nas, which is offline") == 1
     assert f"ariacluster add --force --deliver-to alpha {' '.join(links)}\n" in ran.err
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
-    monkeypatch.setattr("ariacluster.cli.commands.add_again.confirm", lambda question: True)
+    monkeypatch.setattr("ariacluster.cli.commands.add_offline_duplicates.confirm", lambda question: True)
     assert (await run("add", links[0])).code == 0
     assert [task.deliver_to for task in site.tasks()] == [None, None, "alpha"]
     assert "ariacluster watch" in (await run("add", links[0])).err, "the new download, not the one out of reach"

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from ariacluster.cli.commands import get_share
+from ariacluster.cli.commands import get
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
@@ -31,7 +31,7 @@ def listed(*names: str, **changes: Any) -> TaskFilesResource:
 
 def test_targets(tmp_path: Path) -> None:
     def targets(names: list[str], path: str) -> list[str]:
-        return [str(target) for target in get_share._choose_targets(listed(*names), path)]
+        return [str(target) for target in get._choose_targets(listed(*names), path)]
 
     assert targets(["x/a"], "") == ["a"]
     assert targets(["a"], "b") == ["b"]
@@ -41,18 +41,18 @@ def test_targets(tmp_path: Path) -> None:
 
 
 def test_last_page_with_one_file_keeps_its_folder() -> None:
-    assert get_share._choose_targets(listed("x/a", file_count=10_001), "new") == [Path("new/x/a")]
+    assert get._choose_targets(listed("x/a", file_count=10_001), "new") == [Path("new/x/a")]
 
 
 @pytest.mark.parametrize("name", ["../a", "/etc/passwd", "x/../../a", "", "a\0b"])
 def test_name_from_node_can_not_leave_folder(name: str) -> None:
     with pytest.raises(InvalidInput):
-        get_share._choose_targets(listed("a", name), "new")
+        get._choose_targets(listed("a", name), "new")
 
 
 def test_names_from_node_are_harmless_on_any_disk() -> None:
     names = ["..\\up.bat", "C:/x", "a/NUL", "a/b", "a/b", ".ssh/authorized_keys", "\x1b[2J", "x" * 300]
-    assert [str(target) for target in get_share._choose_targets(listed(*names), "")] == [
+    assert [str(target) for target in get._choose_targets(listed(*names), "")] == [
         "_._up.bat", "C_/x", "a/_NUL", "a/b", "a/b.1", "_ssh/authorized_keys", "_[2J", "x" * 255,
     ]  # fmt: skip
 
@@ -60,14 +60,14 @@ def test_names_from_node_are_harmless_on_any_disk() -> None:
 def test_name_from_node_does_not_follow_link_out_of_folder(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path.parent)
     with pytest.raises(Conflict):
-        get_share._choose_targets(listed("a", "link/new/b"), str(tmp_path))
+        get._choose_targets(listed("a", "link/new/b"), str(tmp_path))
 
 
 def test_missing_files_are_explained() -> None:
     with pytest.raises(NotFound):
-        get_share._check_available(listed(node=None))
+        get._check_available(listed(node=None))
     with pytest.raises(Unavailable, match="on nas, which is offline"):
-        get_share._check_available(listed("a", online=False, last_seen=datetime.now(UTC)))
+        get._check_available(listed("a", online=False, last_seen=datetime.now(UTC)))
 
 
 class Client:
@@ -87,11 +87,11 @@ class Client:
 
 
 async def test_interrupted_download_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(get_share, "RETRY_DELAY_S", 0)
+    monkeypatch.setattr(get, "RETRY_DELAY_S", 0)
     client, target = Client(), tmp_path / "new" / "a"
 
     async def save() -> int:
-        return await get_share._save(cast(NodeClient, client), "a", 1, target, lambda done, total: None)
+        return await get._save(cast(NodeClient, client), "a", 1, target, lambda done, total: None)
 
     target.parent.mkdir()
     (target.parent / "a.1.v1.part").write_bytes(CONTENT[:2])
@@ -108,7 +108,7 @@ async def test_interrupted_download_continues(tmp_path: Path, monkeypatch: pytes
 async def test_file_that_appears_meanwhile_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
 ) -> None:
-    monkeypatch.setattr(get_share, "RETRY_DELAY_S", 0)
+    monkeypatch.setattr(get, "RETRY_DELAY_S", 0)
     if not has_links:
         monkeypatch.setattr("os.link", Mock(side_effect=PermissionError))
     target = tmp_path / "a"
@@ -117,26 +117,26 @@ async def test_file_that_appears_meanwhile_stays(
         target.write_text("mine")
 
     with pytest.raises(Conflict, match="exists already"):
-        await get_share._save(cast(NodeClient, Client()), "a", 1, target, write_own_file)
+        await get._save(cast(NodeClient, Client()), "a", 1, target, write_own_file)
     assert target.read_text() == "mine"
     target.unlink()
-    await get_share._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None)
+    await get._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None)
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [CONTENT]
 
 
 async def test_two_commands_do_not_write_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(get_share, "RETRY_DELAY_S", 0)
+    monkeypatch.setattr(get, "RETRY_DELAY_S", 0)
     target = tmp_path / "a"
-    saves = [get_share._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None) for _ in range(2)]
+    saves = [get._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None) for _ in range(2)]
     first, second = await asyncio.gather(*saves, return_exceptions=True)
     assert (first, target.read_bytes()) == (10, CONTENT)
     assert "Another command is saving" in str(second)
 
 
 async def test_two_commands_without_locks_save_an_intact_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(get_share, "RETRY_DELAY_S", 0)
+    monkeypatch.setattr(get, "RETRY_DELAY_S", 0)
     monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOLCK, "No locks available")))
     target = tmp_path / "a"
-    saves = [get_share._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None) for _ in range(2)]
+    saves = [get._save(cast(NodeClient, Client()), "a", 1, target, lambda done, total: None) for _ in range(2)]
     first, _ = await asyncio.gather(*saves, return_exceptions=True)
     assert (first, target.read_bytes()) == (10, CONTENT)

@@ -1,4 +1,4 @@
-"""`get` and `share`: save or share the files of a task, whichever node has them."""
+"""`get`: save the files of a task on this machine, whichever node has them."""
 
 import asyncio
 import fcntl
@@ -21,18 +21,12 @@ from ariacluster import units
 from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import YesOption
 from ariacluster.cli.safe_text import plain
-from ariacluster.cli.task_selection import Selection, for_each, has_files, print_json, select, with_selection
+from ariacluster.cli.task_selection import Selection, for_each, has_files, select, with_selection
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.client.client import FileInfo, NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import FOLDER_MARKER, portable_paths
-from ariacluster.protocol.requests import (
-    DEFAULT_SHARE_LIFETIME_S,
-    MAX_SHARE_LIFETIME_S,
-    MIN_SHARE_LIFETIME_S,
-    ShareRequest,
-)
-from ariacluster.protocol.task_resources import ShareResource, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource, TaskResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -43,24 +37,23 @@ MAX_OUTAGE_S = 60.0
 RETRY_DELAY_S = 1.0
 
 MAX_NAMED = 10
-"""Files that an error names."""
+"""The maximum number of missing files that an error lists by name."""
 
 TIME_STEPS_NS = (1, 100, 1_000_000_000)
-"""Precision of modification times over NFS, SMB and SFTP."""
+"""The steps, in ns, to which NFS, SMB and SFTP round a file's modification time."""
 
 
 class SavedFile(msgspec.Struct, frozen=True):
-    """A file that was saved here."""
+    """A file that `get` has saved on this machine, as it appears in the JSON output."""
 
     path: str
     length: int
 
 
 def add_to(app: typer.Typer) -> None:
+    """Register the command `get`."""
     examples = ["ariacluster get debian.iso", "ariacluster get --search debian -O ~/Videos/"]
     command(app, "get", examples=examples)(get)
-    share_examples = ["ariacluster share debian.iso --for 1h", "ariacluster share debian.iso --revoke"]
-    command(app, "share", examples=share_examples)(share)
 
 
 @with_selection()
@@ -84,7 +77,7 @@ async def get(
     if path == "-" and not selection.is_single:
         raise typer.BadParameter("`-O -` writes only one file. Name one download.", param_hint="--out")
     if path and not selection.is_single:
-        path = os.path.join(path, "")  # It is a folder, even if it doesn't exist yet.
+        path = os.path.join(path, "")  # With several downloads, the path is a folder, even if it doesn't exist yet.
     output = invocation.output
     saved: list[SavedFile] = []
     async with invocation.client() as client:
@@ -98,49 +91,73 @@ async def get(
 
 
 async def _get_files(output: Output, client: NodeClient, task_id: str, path: str, saved: list[SavedFile]) -> None:
-    """Save the files of one task, and print them. With `-o json`, add them to `saved` instead."""
-    skipped_names: list[str] = []
-    skipped_count = listed_count = 0
-    found = await client.task(task_id)
-    async for page in client.file_pages(found.id):
+    """Save the files of one task, and print them. With `-o json`, add them to `saved` instead of printing them.
+
+    If some files of a group aren't available, the others are saved first, and then `Conflict` is raised.
+    """
+    missing_names: list[str] = []
+    missing_count = listed_count = 0
+    task = await client.task(task_id)
+    async for page in client.file_pages(task.id):
         _check_available(page)
         listed_count += len(page.files)
-        if page.next_after is None and listed_count < page.file_count and not found.group:
+        is_listing_cut_off = page.next_after is None and listed_count < page.file_count
+        if is_listing_cut_off and not task.group:
             raise Conflict(
                 f"The download has too many files to list. Get them as an archive: ariacluster share {page.id}"
             )
-        skipped = {file.index: file.name for file in page.files if found.group and file.status != "completed"}
         if path == "-":
-            await _write_to_stdout(client, page, skipped)
+            missing = _unfinished_files(task, page)
+            await _write_to_stdout(client, page, missing)
         else:
-            # Choose a name for skipped files, too, so that the others keep theirs in the next run.
-            targets = _targets_in(path, page.files) if found.group else _choose_targets(page, path)
-            pairs = list(zip(page.files, targets, strict=True))
-            saved += await _save_all(client, output, found.id, [pair for pair in pairs if pair[0].index not in skipped])
-            for file, target in pairs:
-                may_be_on_a_keeper = file.status in ("missing", "kept") or (
-                    file.status == "failed" and file.available > 0
-                )
-                if file.index in skipped and may_be_on_a_keeper:
-                    with suppress(NotFound, Conflict):
-                        saved += await _save_all(client, output, found.id, [(file, target)])
-                        del skipped[file.index]
-        skipped_names = [*skipped_names, *skipped.values()][:MAX_NAMED]
-        skipped_count += len(skipped)
-        if output.format != "json" and path != "-":
-            _print_saved(output, saved)
-            saved.clear()
-    if skipped_count:
-        names = ", ".join(skipped_names) + (", …" if skipped_count > MAX_NAMED else "")
+            missing = await _save_page(output, client, task, page, path, saved)
+            if output.format != "json":
+                _print_saved(output, saved)
+                saved.clear()
+        missing_names = [*missing_names, *missing.values()][:MAX_NAMED]
+        missing_count += len(missing)
+    if missing_count:
+        names = ", ".join(missing_names) + (", …" if missing_count > MAX_NAMED else "")
         raise Conflict(
-            f"The folder lacks {units.plural(skipped_count, 'file')}: {names}. "
-            f"To see why: ariacluster show {found.id} --files all"
+            f"The folder lacks {units.plural(missing_count, 'file')}: {names}. "
+            f"To see why: ariacluster show {task.id} --files all"
         )
+
+
+def _unfinished_files(task: TaskResource, page: TaskFilesResource) -> dict[int, str]:
+    """Return the names of a group's files on this page that are not completed, by index. Other tasks have none."""
+    if not task.group:
+        return {}
+    return {file.index: file.name for file in page.files if file.status != "completed"}
+
+
+async def _save_page(
+    output: Output, client: NodeClient, task: TaskResource, page: TaskFilesResource, path: str, saved: list[SavedFile]
+) -> dict[int, str]:
+    """Save the files of one page, and add them to `saved`. Return the names of the unavailable files, by index."""
+    missing = _unfinished_files(task, page)
+    # Missing files get a target, too, so that the other files keep their names in the next run.
+    targets = _targets_in(path, page.files) if task.group else _choose_targets(page, path)
+    pairs = list(zip(page.files, targets, strict=True))
+    available = [(file, target) for file, target in pairs if file.index not in missing]
+    saved += await _save_all(client, output, task.id, available)
+    for file, target in pairs:
+        if file.index in missing and _may_be_on_another_node(file):
+            with suppress(NotFound, Conflict):
+                saved += await _save_all(client, output, task.id, [(file, target)])
+                del missing[file.index]
+    return missing
+
+
+def _may_be_on_another_node(file: TaskFileResource) -> bool:
+    """Return whether one of the nodes that keep the group may have this file, although it isn't listed as completed."""
+    return file.status in ("missing", "kept") or (file.status == "failed" and file.available > 0)
 
 
 async def _save_all(
     client: NodeClient, output: Output, task_id: str, files: Sequence[tuple[TaskFileResource, Path]]
 ) -> list[SavedFile]:
+    """Save each file at its path, one after another, with a progress bar."""
     saved = []
     with _progress(output) as progress:
         for file, target in files:
@@ -163,91 +180,6 @@ def _print_saved(output: Output, saved: list[SavedFile]) -> None:
         output.sentence(Text(plain(f"{file.path}  {units.format_size(file.length)}")))
 
 
-@with_selection()
-async def share(
-    invocation: Invocation,
-    selection: Selection,
-    file: Annotated[
-        int | None, typer.Option("--file", metavar="N", min=1, help="Share only this file, from 1.")
-    ] = None,
-    lifetime: Annotated[
-        str | None,
-        typer.Option(
-            "--for",
-            metavar="TIME",
-            help=f"How long the link works: 1h, 7d. Default: {DEFAULT_SHARE_LIFETIME_S // units.DAY}d.",
-        ),
-    ] = None,
-    revoke: Annotated[bool, typer.Option("--revoke", help="Revoke all links to these downloads.")] = False,
-    yes: YesOption = False,
-) -> int:
-    """Create a link to a download, for a phone or another person.
-
-    The link works on your network until it expires or you revoke it. Several files come as one zip archive.
-    """
-    request = ShareRequest() if lifetime is None else ShareRequest(expires_in=_parse_lifetime(lifetime))
-    request = replace(request, file=file or 0)
-    output = invocation.output
-    async with invocation.client() as client:
-        if revoke:
-
-            async def revoke_links(task_id: str) -> None:
-                output.say(await client.revoke_links(task_id))
-
-            targets = await select(output, client, selection, question="Revoke the links to {}?", yes=yes)
-            _, code = await for_each(output, targets, revoke_links)
-            return code
-        targets = await select(
-            output, client, selection, applies=has_files, needs_files=True, question="Share {}?", yes=yes
-        )
-
-        async def create_link(task_id: str) -> object:
-            link = await client.share(task_id, request)
-            if not selection.is_single:
-                output.note(targets[task_id], style="bold")
-            _print_link(output, link)
-            if (task := await client.task(task_id)).is_out_of_reach:
-                nodes = ", ".join(place.node.name for place in task.locations)
-                output.note(f"The files are offline. The link works once they are back on {nodes}.", style="yellow")
-            return link
-
-        links, code = await for_each(output, targets, create_link)
-    print_json(output, selection, links)
-    return code
-
-
-def _print_link(output: Output, link: ShareResource) -> None:
-    if output.format == "ndjson":
-        output.record(link)
-    if not output.for_people:
-        return
-    output.sentence(Text(link.url, no_wrap=True, overflow="ignore"))
-    if output.live:
-        output.lines(_qr_code(link.url))
-    output.note(f"It works until {link.expires_at.astimezone():%Y-%m-%d %H:%M}.")
-
-
-def _parse_lifetime(text: str) -> int:
-    seconds = units.parse_duration(text)
-    if seconds is None or not MIN_SHARE_LIFETIME_S <= seconds <= MAX_SHARE_LIFETIME_S:
-        raise typer.BadParameter("Use a time from 1 minute to 1 year, such as 1h or 7d.", param_hint="--for")
-    return int(seconds)
-
-
-def _qr_code(url: str) -> list[Text]:
-    """Return a QR code, two rows of it per line."""
-    import segno
-
-    rows = [list(row) for row in segno.make(url, micro=False).matrix_iter(border=2)]
-    if len(rows) % 2:
-        rows.append([0] * len(rows[0]))
-    lines = (
-        "".join(" ▀▄█"[upper + 2 * lower] for upper, lower in zip(*pair, strict=True))
-        for pair in zip(rows[::2], rows[1::2], strict=True)
-    )
-    return [Text(line, style="black on white", no_wrap=True) for line in lines]
-
-
 def _choose_targets(page: TaskFilesResource, path: str) -> list[Path]:
     """Return where to save each file of a page. `path` may be the new name of a task's only file."""
     if page.file_count > 1:
@@ -259,6 +191,7 @@ def _choose_targets(page: TaskFilesResource, path: str) -> list[Path]:
 
 
 def _check_available(files: TaskFilesResource) -> None:
+    """Raise `NotFound` if the task has no files, and `Unavailable` if the node that has them is offline."""
     if files.node is None or not files.file_count:
         raise NotFound(
             "file_error.node_removed" if files.complete and not files.node else "The download has no files yet."
@@ -270,6 +203,7 @@ def _check_available(files: TaskFilesResource) -> None:
 
 
 def _relative_path(text: str) -> PurePosixPath:
+    """Return a file name from the node as a path. Raises `InvalidInput` if it could lead out of the target folder."""
     name = PurePosixPath(text)
     if name.is_absolute() or ".." in name.parts or not name.parts or "\0" in text:
         raise InvalidInput(f"The node sent the file name {text!r}, which does not stay in the folder.")
@@ -279,7 +213,8 @@ def _relative_path(text: str) -> PurePosixPath:
 def _targets_in(path: str, files: Sequence[TaskFileResource]) -> list[Path]:
     """Return where to save each file in the folder `path`. Raises an error if a name leads out of it."""
     destination = Path(path).expanduser()
-    # Save no hidden files: in a home folder they would configure programs. Names must also be valid on a Windows disk.
+    # A leading dot becomes `_`, because a hidden file in a home folder could configure a program, as `.bashrc` does.
+    # The names must also be valid on a Windows disk.
     visible = (re.sub(r"^\.", "_", str(_relative_path(file.name))) for file in files)
     targets = [destination / name for name in portable_paths(visible)]
     for folder in {target.parent for target in targets}:
@@ -289,9 +224,10 @@ def _targets_in(path: str, files: Sequence[TaskFileResource]) -> list[Path]:
 
 
 async def _save(client: NodeClient, task_id: str, index: int, target: Path, show: Callable[[int, int], None]) -> int:
-    """Save one file, and return its length. Continues a part that an interrupted run left, and skips a file that it saved.
+    """Save one file at `target`, and return its length. `show` is called with the bytes done and the total.
 
-    Raises `Conflict` if something else is at `target`.
+    A partial file from an interrupted run is continued. If an earlier run has saved the file, it is only compared. Raises
+    `Conflict` if something else is at `target`.
     """
     info = await client.file_info(task_id, index)
     # The name contains the number and the ETag, so that a part of another file or version is never continued.
@@ -304,14 +240,15 @@ async def _save(client: NodeClient, task_id: str, index: int, target: Path, show
                         raise _name_taken(target)
             return info.length
         target.parent.mkdir(parents=True, exist_ok=True)
-        # Don't append: where there are no locks, two commands must write the same bytes to the same places.
+        # The file is not opened for appending. On a file system without locks, two commands may write it at once, and
+        # must then put the same bytes at the same offsets.
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT, 0o666), "wb") as output:
             if not _try_lock(output):
                 raise Conflict(f"Another command is saving {target}. Wait for it, or choose another name with -O.")
             async for block in _read(client, task_id, index, info, output.seek(0, os.SEEK_END), show):
                 output.write(block)
             output.flush()
-            os.fsync(output.fileno())  # the user may delete the original next
+            os.fsync(output.fileno())  # The user may delete the original next, so this copy must be on the disk.
             _rename_without_replacing(part, target)
     except OSError as error:
         raise AriaClusterError(f"Cannot write {error.filename or target}: {error.strerror or error}.") from None
@@ -323,12 +260,13 @@ def _try_lock(file: BinaryIO) -> bool:
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
-        return not isinstance(error, BlockingIOError)  # some network file systems have no locks
+        # Any other error means that the file system has no locks, as with some network shares. Saving goes on without.
+        return not isinstance(error, BlockingIOError)
     return True
 
 
 def _rename_without_replacing(part: Path, target: Path) -> None:
-    """Raise `Conflict` if something has appeared at `target` during the download."""
+    """Give the finished file its final name. Raises `Conflict` if something has appeared there during the download."""
     try:
         os.link(part, target)
     except OSError:  # the name is taken, or the disk has no hard links
@@ -340,6 +278,7 @@ def _rename_without_replacing(part: Path, target: Path) -> None:
 
 
 async def _write_to_stdout(client: NodeClient, page: TaskFilesResource, skipped: Container[int]) -> None:
+    """Write a task's only file to stdout, unless its index is in `skipped`. Raises `Conflict` if it has several files."""
     if page.file_count > 1:
         raise Conflict(
             f"The download has {page.file_count:,} files, but `-O -` writes only one. Give a folder instead."
@@ -349,14 +288,15 @@ async def _write_to_stdout(client: NodeClient, page: TaskFilesResource, skipped:
     info = await client.file_info(page.id, index)
     async for block in _read(client, page.id, index, info, 0, lambda done, total: None):
         written = 0
-        while written < len(block):  # in a thread and unbuffered, so that Ctrl-C works while the reader pauses
+        # Writing is unbuffered and in a thread, so that Ctrl-C works while the program that reads the pipe pauses.
+        while written < len(block):
             written += await asyncio.to_thread(os.write, sys.stdout.fileno(), block[written:])
 
 
 async def _read(
     client: NodeClient, task_id: str, index: int, info: FileInfo, done: int, show: Callable[[int, int], None]
 ) -> AsyncIterator[bytes]:
-    """Yield the file from the byte `done` on. Continues after an interruption."""
+    """Yield a file's content from byte `done` on. After an interruption, keep trying to resume for `MAX_OUTAGE_S`."""
     progress_at = time.monotonic()
     while done < info.length:
         try:
@@ -371,12 +311,16 @@ async def _read(
 
 
 def _may_be_saved(target: Path, info: FileInfo) -> bool:
-    """Return whether a file of this length is there. Raises `Conflict` if something else is, or if it may be a node's."""
+    """Return whether `target` exists with the file's length, so that an earlier run may have saved it.
+
+    Raises `Conflict` if something else is there, or if it seems to be the node's own file, which is no separate copy.
+    """
     if not os.path.lexists(target):
         return False
     if not (target.is_file() and target.stat().st_size == info.length):
         raise _name_taken(target)
-    # A mount of a subfolder hides the marker. There, only the time tells the node's file from one that `get` has saved.
+    # A node's download folder has a marker, but a mount of one of its subfolders hides that. There, only the modification
+    # time tells the node's own file from one that `get` has saved.
     has_same_time = any(target.stat().st_mtime_ns == info.modified // step * step for step in TIME_STEPS_NS)
     if has_same_time or any(os.path.isdir(folder / FOLDER_MARKER) for folder in target.resolve().parents):
         raise Conflict(

@@ -1,4 +1,4 @@
-"""The part of `add` for downloads that the cluster has, but only on a node that is offline."""
+"""The part of `add` that handles a duplicate whose files are only on offline nodes: it offers to download them again."""
 
 import shlex
 from collections.abc import Sequence
@@ -17,14 +17,19 @@ from ariacluster.protocol.task_resources import TaskResource
 
 
 class OutOfReach(NamedTuple):
-    """A request for files that a task has already, but that nobody can get now."""
+    """A request to add files that the cluster has already downloaded, but holds only on offline nodes."""
 
     request: TaskCreate | GroupCreate
     task: TaskResource
+    """The existing task that has the files."""
 
 
 async def offer_new_download(output: Output, client: NodeClient, found: Sequence[OutOfReach]) -> str | None:
-    """Say why the files are out of reach. Return the name of the node that should get them, if the user wants that."""
+    """Tell the user why the files are out of reach, and ask whether to download them again.
+
+    Return the name of the node that should get them, or None if the user declines or no node is available. If nobody can be
+    asked, print the commands that download them again, and return None.
+    """
     node = await _available_node(client)
     by_reason: dict[str, list[TaskResource]] = {}
     for item in found:
@@ -45,44 +50,50 @@ async def offer_new_download(output: Output, client: NodeClient, found: Sequence
     return None
 
 
-def file_for(node: str, request: TaskCreate) -> TaskCreate:
-    """Return the request that downloads a file again, to this node."""
+def file_request_for(node: str, request: TaskCreate) -> TaskCreate:
+    """Return the request changed so that it downloads its file a second time, and delivers it to `node`."""
     return replace(request, force=True, deliver_to=node, node=None)
 
 
-def folder_for(node: str, request: GroupCreate) -> GroupCreate:
-    """Return the request that makes this node keep the folder, too."""
+def folder_request_for(node: str, request: GroupCreate) -> GroupCreate:
+    """Return the request changed so that `node` gets its own copy of the folder."""
     return replace(request, defaults=replace(request.defaults, deliver_to=node, node=None))
 
 
 async def _available_node(client: NodeClient) -> str | None:
-    """Return the name of a node that takes files; if possible, of the one that the user talks to."""
+    """Return the name of a node that accepts files, preferably the one that the client talks to; None if there is none."""
     own_id = (await client.status()).node.id
     available = [node for node in await client.nodes() if node.status in ("online", "busy")]
-    return min(available, key=lambda node: node.id != own_id).name if available else None
+    if not available:
+        return None
+    return next((node for node in available if node.id == own_id), available[0]).name
 
 
 def _advice(found: Sequence[OutOfReach], node: str) -> list[str]:
-    """Return the commands that download the files again. A request with further options gets only the ones to add."""
+    """Return sentences that tell the user how to download the files again, to `node`.
+
+    A plain link gets a complete command. For a request with further options, the sentence names only the options to add.
+    """
     target = f"--deliver-to {shlex.quote(node)}"
-    links: dict[str, list[str]] = {}
-    advice = []
+    links_by_flag: dict[str, list[str]] = {}
+    hints = []
     for request, _ in found:
         is_file = isinstance(request, TaskCreate)
         if link := _plain_link(request):
-            links.setdefault("--force" if is_file else "--recursive", []).append(link)
+            flag = "--force" if is_file else "--recursive"
+            links_by_flag.setdefault(flag, []).append(link)
         else:
             options = f"--force {target}" if is_file else target
-            advice.append(f"To download it again, add it with the same options and `{options}`.")
-    commands = [f"ariacluster add {flag} {target} {shlex.join(urls)}" for flag, urls in links.items()]
-    return [*(f"To download again: {command}" for command in commands), *dict.fromkeys(advice)]
+            hints.append(f"To download it again, add it with the same options and `{options}`.")
+    commands = [f"ariacluster add {flag} {target} {shlex.join(links)}" for flag, links in links_by_flag.items()]
+    return [*(f"To download again: {command}" for command in commands), *dict.fromkeys(hints)]
 
 
 def _plain_link(request: TaskCreate | GroupCreate) -> str | None:
-    """Return the link of a request that says nothing else, except where it should run and end up."""
+    """Return the request's link, or None if it has several links, or options other than `node` and `deliver_to`."""
     if isinstance(request, GroupCreate):
-        selects = request.name or request.include or request.exclude or request.hub
-        return None if selects else _plain_link(replace(request.defaults, url=request.url))
+        has_folder_options = request.name or request.include or request.exclude or request.hub
+        return None if has_folder_options else _plain_link(replace(request.defaults, url=request.url))
     links = request.urls or [request.url or ""]
     has_options = replace(request, url=None, urls=None, deliver_to=None, node=None) != TaskCreate()
     return None if has_options or len(links) > 1 else links[0]
