@@ -1,10 +1,10 @@
-"""The users' requests about tasks: add, change, list and remove them.
+"""Answer the users' requests about tasks: add, change, list and remove them.
 
 Entry point: `submit.py` adds tasks, `actions.py` changes them, and `query.py` lists them.
 
 Invariants:
-- A write is committed when its method returns, and the response includes it.
+- A change is committed when its method returns, and the response includes it.
 - A change that would send a task's secrets to another server is refused.
-- Uploaded torrents and Metalinks are not in the log. A task refers to one by its hash, and is added when a majority of the
-  voters has it.
+- Uploaded torrents and Metalinks are not in the log. A task refers to such a document by its hash, and is added only when a
+  majority of the voters has stored the document (`document_replication.py`).
 """

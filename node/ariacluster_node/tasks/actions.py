@@ -1,4 +1,4 @@
-"""Show, edit, pause, move, relink and remove tasks. Responses include the caller's own changes."""
+"""Show, edit, pause, move, relink and remove single tasks. Each response already includes the change that was requested."""
 
 import re
 from collections import Counter
@@ -45,18 +45,22 @@ ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]]
     "verify": Verify,
     "stop-seeding": StopSeeding,
 }
+"""The actions that need nothing but a task's id, by their name in the API, each with its command."""
 
 MIN_PREFIX = 4
 """Shortest id prefix (hex digits) accepted in place of an id."""
 
 MAX_NAMED_MATCHES = 10
-"""Tasks that the error about an ambiguous name lists."""
+"""Maximum number of matching tasks that the error about an ambiguous name lists."""
 
 MOVE_ATTEMPTS = 3
-"""Attempts per move: the leader may assign a new task at the same moment."""
+"""How often a move is tried. A try fails if the leader assigns the task at the same moment."""
 
 KEEP_DELAY_MS = 5_000
-"""Time for the node that has a kept file to publish it, before another node may request the link again."""
+"""Delay before a task runs again after the user has accepted its file that looked like an error page.
+
+In this time, the node that has the file publishes it, so that no other node requests the link again.
+"""
 
 
 class TaskActions:
@@ -71,6 +75,7 @@ class TaskActions:
         clock: Clock,
         why_unlinked: Callable[[Task], str],
     ) -> None:
+        """`why_unlinked` returns a message if a model can't be linked into the Hugging Face cache, and else an empty string."""
         self._why_unlinked = why_unlinked
         self._attention = attention
         self._replica = replica
@@ -79,13 +84,16 @@ class TaskActions:
         self._clock = clock
 
     async def edit(self, task_id: str, patch: TaskPatch, login: str = "") -> TaskResource:
-        """Change a task's settings. Fields missing in the patch stay as they are. `login`: for the links of a group."""
+        """Change a task's settings. Fields that are missing in the patch stay as they are.
+
+        `login` is a new `user:password` for the link of a group.
+        """
         task = self.find(task_id)
         await self._submissions.edit(task.id, patch, login=login)
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
-        """Run one of the `ACTIONS`."""
+        """Run one of the `ACTIONS` on a task, and return the changed task."""
         if action not in ACTIONS:
             raise NotFound(
                 "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])
@@ -97,13 +105,17 @@ class TaskActions:
         return self.show(task.id)
 
     async def refresh_copies(self, task_ids: Iterable[str]) -> None:
-        """Have the files of these tasks checked: a user may have deleted them."""
+        """Make the nodes check that they still have the files of these tasks, because a user may have deleted them."""
         await self._submissions.refresh_copies(task_ids)
 
     async def move(self, task_id: str, target: Member, source: Member | RemovedMember | None = None) -> TaskResource:
-        """Move a task to another node, with its partial files if they are reachable. Raises `Conflict` if the task
-        can't run there. Needs recent status reports. The files of a completed task or a group leave `source`, by default
-        their first location, once they have arrived."""
+        """Move a task to the node `target`. Raises `Conflict` if the task can't run there.
+
+        An unfinished task takes its partial files along if their node is online. This needs recent status reports.
+
+        For a completed task or a group, the files are copied to `target`, and then deleted from `source`. By default, that is
+        their first location.
+        """
         task = self.find(task_id)
         folders = folders_of(self._replica.state.members)
         if task.listing or task.result:
@@ -130,8 +142,10 @@ class TaskActions:
         return self.show(task.id)
 
     async def copy(self, task_id: str, target: Member, *, replaces: str = "") -> TaskResource:
-        """Have `target` get the files of a completed task or a group, or check and repair those that it has.
-        `replaces`: see `Copy`."""
+        """Copy the files of a completed task or a group to `target`, or check and repair the files that it has already.
+
+        For a move, `replaces` is the id of the download folder whose copy is deleted once the new one is complete.
+        """
         task = self.find(task_id)
         if task.state is not TaskState.COMPLETED and not task.listing:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
@@ -150,8 +164,10 @@ class TaskActions:
         return self.show(task.id)
 
     async def keep(self, task_id: str) -> TaskResource:
-        """Accept the file of a task that failed because it looks like an error page. The node that has the file publishes it;
-        if it is gone, it is downloaded again."""
+        """Accept the file of a task that has failed because the file looks like an error page.
+
+        The node that has the file publishes it. If the file is gone, it is downloaded again.
+        """
         task = self.find(task_id)
         refuse_group(task)
 
@@ -166,13 +182,16 @@ class TaskActions:
         return self.show(task.id)
 
     async def trust(self, task_id: str, request: TrustRequest) -> TaskResource:
-        """Retry a failed task with a new login, which other hosts may get, too. Its partial files are kept."""
+        """Retry a failed task with a new login, which may also be sent to the hosts in the request. Partial files are kept."""
         task = self.find(task_id)
         await self._submissions.trust(task, request)
         return self.show(task.id)
 
     async def remove(self, task_id: str, *, data: bool = False) -> str:
-        """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
+        """Stop a task and remove it from the list, and return a confirmation for the user.
+
+        With `data`, delete its files, too.
+        """
         task = self.find(task_id)
         shown = self.show(task.id)
         sizes = await self.stored_sizes([task.id] if data else [])
@@ -232,7 +251,7 @@ class TaskActions:
         return next(self.resources([self.find(task_id)]))
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
-        """Return the tasks as API resources, each created when it is read."""
+        """Return an iterator that converts the tasks to API resources one at a time."""
         resources = TaskResources(
             self._replica, self._node_status, self._attention, self._clock.now(), self._why_unlinked
         )
@@ -282,8 +301,10 @@ class TaskActions:
                 raise Conflict(wait_reason)
 
     def _connections(self, task: Task) -> int:
-        """Return the connections per origin server: a running task keeps its number, a waiting one gets what the limits
-        leave."""
+        """Return how many connections per server a task may use after a move.
+
+        A running task keeps its number, and a waiting one gets what the connection limits leave.
+        """
         if task.assigned_to is not None:
             return task.connections
         state = self._replica.state

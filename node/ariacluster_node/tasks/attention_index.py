@@ -1,4 +1,4 @@
-"""Count and list the tasks that need attention. `scheduler.attention` has the rule."""
+"""Count and list the tasks that need the user's attention. `scheduler/attention.py` decides which tasks do."""
 
 import asyncio
 from collections import Counter
@@ -15,13 +15,13 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent
 
 CHUNK_SIZE = 400
-"""Tasks that are read before the event loop continues with other work: about 5 ms."""
+"""Number of tasks that are indexed before the event loop continues with other work. That takes about 5 ms."""
 
 K = TypeVar("K")
 
 
 class _Sets(Generic[K]):
-    """Sets of sequence numbers by key. None of them is empty."""
+    """Sets of tasks (as sequence numbers) by key. A key is removed when its set becomes empty."""
 
     def __init__(self) -> None:
         self.by_key: dict[K, set[int]] = {}
@@ -37,9 +37,10 @@ class _Sets(Generic[K]):
 
 
 class AttentionIndex:
-    """The tasks by their `Concern` and by their servers.
+    """An index that finds the tasks that need attention without looking at every task.
 
-    A count takes one step for each different concern and for each unreachable server, however many tasks there are.
+    It groups the tasks by their `Concern` and by their servers. So a count takes one step for each different concern and for
+    each unreachable server, however many tasks there are.
     """
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
@@ -51,7 +52,7 @@ class AttentionIndex:
         replica.watch(self._on_applied)
 
     async def run(self) -> None:
-        """Read the tasks of each new state, until cancelled. The counts are too low for that moment."""
+        """Rebuild the index whenever the whole state is replaced, until cancelled. The counts are too low during a rebuild."""
         while True:
             await self._read_all()
             await self._wake.wait(3600)
@@ -69,7 +70,7 @@ class AttentionIndex:
         return set().union(*(seqs for trouble, seqs in self._troubled() if only in (None, trouble)))
 
     def judge(self) -> Judge:
-        """Return a judge for the cluster as it is now."""
+        """Return a `Judge`, which tells from the cluster's current nodes whether a task needs attention."""
         state = self._replica.state
         return Judge(state, decisions.candidates(state, self._node_status.views()), self._clock.now())
 
@@ -82,7 +83,7 @@ class AttentionIndex:
         return Trouble.NO_SERVER if self._are_gone(attention.awaited_origins(task), judge) else None
 
     def _troubled(self) -> Iterator[tuple[Trouble, set[int]]]:
-        """Yield the tasks that need attention in sets that don't overlap."""
+        """Yield each trouble with a set of the tasks (sequence numbers) that have it. No task is in two sets."""
         judge = self.judge()
         troubles = {concern: judge.trouble_of(concern) for concern in self._by_concern.by_key}
         for concern, trouble in troubles.items():
@@ -94,6 +95,7 @@ class AttentionIndex:
                     yield Trouble.NO_SERVER, seqs
 
     def _are_gone(self, origins: tuple[str, ...], judge: Judge) -> bool:
+        """Return whether these servers are all unreachable for so long that a task waiting for them needs attention."""
         return judge.are_gone(origins, has_answered=any(origin in self._answered.by_key for origin in origins))
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
@@ -110,9 +112,9 @@ class AttentionIndex:
     def _start_over(self) -> None:
         self._by_concern: _Sets[Concern] = _Sets()
         self._waiting: dict[str, _Sets[tuple[tuple[str, ...], Concern]]] = {}
-        """The tasks that wait for their start, by their first server, and then by all their servers and their concern."""
+        """The tasks that wait to start, by their first server, and below that by all their servers and their concern."""
         self._answered: _Sets[str] = _Sets()
-        """The tasks that prove that a server exists, by server."""
+        """The tasks that a server has answered, by server. They prove that the server's name is not misspelled."""
         self._unread = list(self._replica.state.tasks)
         self._read_chunk()
 
@@ -122,7 +124,7 @@ class AttentionIndex:
             await asyncio.sleep(0)
 
     def _read_chunk(self) -> None:
-        """Add the next tasks in their current version. It does no harm if a change has added one already."""
+        """Index the next unread tasks in their current version. It does no harm if a change has already added one of them."""
         for task_id in self._unread[-CHUNK_SIZE:]:
             if (task := self._replica.state.tasks.get(task_id)) is not None:
                 self._add(task)

@@ -32,27 +32,32 @@ COMMANDS: dict[str, Callable[[str], Command]] = {
     "remove": Remove,
     "delete": partial(Remove, data=True),
 }
-"""Actions that are a single command. The others check each task first."""
+"""The bulk actions that take a single command per task, by name. The other actions must check each task first."""
 
 CHUNK_SIZE = 1_000
-"""Tasks per round of proposals."""
+"""Number of tasks whose commands are proposed together."""
 
 MAX_AT_ONCE = 64
-"""Tasks that are moved or edited at a time."""
+"""Maximum number of tasks that are moved, copied or edited concurrently."""
 
 MAX_REPORTED = 100
-"""Refused tasks listed in the response. The count includes all."""
+"""Maximum number of refused tasks that a response lists. Its count includes all of them."""
 
 
 def refuse_blank_filter(body: dict[str, Any]) -> None:
-    """Check the JSON of a `BulkRequest`. A program that has found no ids must not delete all tasks with some status."""
-    for name, value in body["matching"].items() if body["action"] in DESTRUCTIVE_ACTIONS else ():
+    """Raise `InvalidInput` if the JSON of a destructive `BulkRequest` has a filter with an empty value.
+
+    An empty filter would be ignored. A script that has found no ids would then delete all tasks that match its other filters.
+    """
+    if body["action"] not in DESTRUCTIVE_ACTIONS:
+        return
+    for name, value in body["matching"].items():
         if value in (None, []) or (isinstance(value, str) and not value.strip()):
             raise InvalidInput("request.blank_filter", field=f"matching.{name}")
 
 
 def _kept_elsewhere(task: Task, folder: str, folders: Folders) -> set[str]:
-    """Return the other folders that keep files of the task, even if only some are left."""
+    """Return the ids of the download folders besides `folder` that keep any files of the task."""
     staying = {copy.folder for copy in task.copies if not copy.surplus and copy.folder in folders} - {folder}
     return staying.intersection(occupied_folders(task)).union(other_keepers(task, folder, folders))
 
@@ -88,8 +93,11 @@ class BulkActions:
         self._node_actions = node_actions
 
     async def run_action(self, request: BulkRequest) -> BulkResult:
-        """Run the action on each matching task; some may refuse it. Committed when this returns. If an error interrupts
-        it, a part is done and the request can be repeated."""
+        """Run the request's action on each matching task, and report which tasks have accepted or refused it.
+
+        The changes are committed when this returns. If an error interrupts the work, some tasks are done, and the request can
+        be repeated.
+        """
         if request.action not in TASK_BULK_ACTIONS:
             raise InvalidInput(
                 "request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS), field="action"
@@ -150,7 +158,10 @@ class BulkActions:
         )
 
     async def _spared(self, request: BulkRequest, selector: TaskSelector, found: list[str]) -> dict[str, str]:
-        """Return the matching tasks that also have files outside the filter, each with the reason why it is skipped."""
+        """Return the matching tasks that a destructive action must skip, by id, each with a message that says why.
+
+        A task is skipped if it also has files that the filter doesn't cover, for example on another node.
+        """
         state, spared = self._replica.state, {}
         folders = folders_of(state.members)
         deletes = request.action == "delete"
@@ -177,14 +188,14 @@ class BulkActions:
         return [by_code(refusal.code)(refusal.detail) if refusal else None for refusal in outcomes]
 
     async def _retry_troubled(self, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Retry the tasks that it can help. The others are refused with the command that they need."""
+        """Retry those of the tasks whose trouble a retry can fix. Refuse the rest with advice on what to do instead."""
         advice = self._advice(task_ids)
         retried = [task_id for task_id in task_ids if task_id not in advice]
         outcomes = dict(zip(retried, await self._propose("retry", retried), strict=True))
         return [advice.get(task_id) or outcomes[task_id] for task_id in task_ids]
 
     def _advice(self, task_ids: Sequence[str]) -> dict[str, AriaClusterError]:
-        """Return an error for each task with a trouble that a retry doesn't help."""
+        """Return an error with advice for each of the tasks whose trouble a retry can't fix, by task id."""
         advice: dict[str, AriaClusterError] = {}
         judge = self._attention.judge()
         for task in map(self._replica.state.tasks.get, task_ids):
@@ -223,11 +234,12 @@ class BulkActions:
 
 
 async def _refusal_of(change: Awaitable[object]) -> AriaClusterError | None:
+    """Await the change of one task, and return the error with which the task refused it; None if it succeeded."""
     try:
         await change
     except AriaClusterError as error:
-        if error.status >= 500:  # not about this task
+        if error.status >= 500:  # A server error is not about this task, so it ends the whole request.
             raise
-        # The traceback would keep the data of each refused task in memory.
+        # A new error is returned, because the original's traceback would keep the data of each refused task in memory.
         return by_code(error.code)(error.message, field=error.field, task=error.task)
     return None

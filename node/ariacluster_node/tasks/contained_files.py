@@ -1,4 +1,7 @@
-"""All files of a task, in every state. The replicated state has only the first ones, and none before the download has ended."""
+"""List all files that a torrent, Metalink or group contains, whatever the state of its task.
+
+The replicated state has only the first files of a task, and none before its download has ended.
+"""
 
 import asyncio
 import html
@@ -23,45 +26,56 @@ from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.listings import Listings
 
 FETCH_TIMEOUT_S = 2.0
-"""Time for which one request waits for the documents and file lists of other nodes."""
+"""Seconds that one request waits for other nodes to send a torrent, a Metalink or a list of files."""
 
 MAX_CACHED_BYTES = 100_000_000
-"""Enough for more files than fit into a response, so that a client that polls a long list finds it cached."""
+"""Memory limit for the cached file lists of all tasks.
+
+It allows more files than fit into a response, so that a client that polls a long list finds it cached.
+"""
 
 MAX_PATHS_CHARS = 20_000_000
-"""Limit for all paths of a task. More fit into no response, and would push the other tasks out of the cache."""
+"""Maximum total length of the file paths of one task.
+
+A longer list would fit into no response, and would push the other tasks out of the cache.
+"""
 
 MAX_GROUP_FILES = 1_000
-"""The files of a group that are shown. aria2 clients can't ask for pages, and poll every second."""
+"""Maximum number of a group's files that are listed here. aria2 clients can't ask for pages, and poll every second."""
 
 MAX_TRACKERS_BYTES = 150_000
-"""Memory for the trackers that are shown of a torrent: about 500. It may have more than fit into a response."""
+"""Memory limit for the listed trackers of one torrent: about 500. A torrent may have more than fit into a response."""
 
 _ITEM_BYTES = 250
-"""Memory of a file or tracker besides its text."""
+"""The estimated memory of one cached file or tracker, not counting its text."""
 
 
 class ContentFile(NamedTuple):
-    """`path`: relative to the download folder. `length` in bytes. A `padding` file (BEP 47) is never selected."""
+    """One file of a torrent, Metalink or group."""
 
     path: str
+    """The path relative to the download folder."""
     length: int
+    """The size in bytes."""
     selected: bool = True
     padding: bool = False
+    """Whether this is a torrent's padding file (BEP 47). Such a file is never selected."""
 
 
 class Contents(NamedTuple):
-    """`files`: in the order of their numbers in `select-file`. `torrent`: the rest of the document, without files.
-    `files` is empty if their paths have more than `MAX_PATHS_CHARS`."""
+    """The list of a task's files, and the other facts from its torrent."""
 
     files: Sequence[ContentFile]
+    """The files in the order of their numbers in `select-file`; empty if their paths exceed `MAX_PATHS_CHARS`."""
     torrent: Torrent | None = None
+    """The task's torrent without its list of files; None if the task is no torrent."""
     memory_bytes: int = 0
+    """The estimated memory that this object takes in the cache."""
     path_bytes: int = 0
-    """Size of all paths in a response, at most."""
+    """An upper bound for the bytes that all paths take in a response."""
 
     def completed(self, task: Task, pieces: str) -> Iterator[int]:
-        """Yield the downloaded bytes of each file. `pieces`: aria2's bitfield in hex."""
+        """Yield the number of downloaded bytes of each file. `pieces` is aria2's bitfield of finished pieces, in hex."""
         if task.result or self.torrent is None:
             yield from (file.length if file.selected and task.result else 0 for file in self.files)
             return
@@ -69,13 +83,18 @@ class Contents(NamedTuple):
         with suppress(ValueError):
             bits = f"{int(pieces, 16):0{4 * len(pieces)}b}"
         for file, end in zip(self.files, accumulate(file.length for file in self.files), strict=True):
-            (first, before), (last, inside) = divmod(end - file.length, size), divmod(end, size)
-            whole = size * bits.count("1", first, last)
-            yield whole - before * bits.startswith("1", first) + inside * bits.startswith("1", last)
+            first_piece, bytes_before_file = divmod(end - file.length, size)
+            last_piece, bytes_in_last_piece = divmod(end, size)
+            completed = size * bits.count("1", first_piece, last_piece)
+            if bits.startswith("1", first_piece):
+                completed -= bytes_before_file
+            if bits.startswith("1", last_piece):
+                completed += bytes_in_last_piece
+            yield completed
 
 
 def has_more_files(task: Task) -> bool:
-    """Return whether `TaskContents` knows more about the task's files than its result."""
+    """Return whether `TaskContents` can list files of the task that `Task.result` doesn't list."""
     if task.listing:
         return True
     if not (task.result or task.spec.document or task.linked_document):
@@ -84,7 +103,7 @@ def has_more_files(task: Task) -> bool:
 
 
 def _offers_files(task: Task) -> bool:
-    """Return whether the task is paused at the document behind its link, so that a client can choose files."""
+    """Return whether the task is paused after fetching its linked torrent or Metalink, so that a client can choose files."""
     return task.state is TaskState.PAUSED and task.linked_document is not None and task.checkpoint is None
 
 
@@ -93,7 +112,10 @@ def _has_unlisted_files(task: Task) -> bool:
 
 
 class TaskContents:
-    """Lists the files of tasks from their torrents or listings, with the paths that they have in the best copy."""
+    """Lists the files of tasks from their torrents, Metalinks or listings, and caches these lists.
+
+    A published file has the path that it has in the task's best copy.
+    """
 
     def __init__(self, documents: Documents, task_files: TaskFiles) -> None:
         self._documents = documents
@@ -103,14 +125,17 @@ class TaskContents:
         self._cached_bytes = 0
 
     async def read(self, task: Task, deadline: float | None = None) -> Contents | None:
-        """Return the contents of a task that `has_more_files`; None if the node that knows them doesn't answer until
-        `deadline` (loop time, s)."""
+        """Return the files of a task for which `has_more_files` is true.
+
+        Return None if they must come from another node, and that node doesn't answer by `deadline` (seconds of loop time).
+        """
         version = task.document, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
         if known := self._cached(task.id, version):
             return known
         timeout = FETCH_TIMEOUT_S if deadline is None else deadline - loop_time()
         with suppress(AriaClusterError, TimeoutError):
-            async with holding_thread_slot():  # for all steps, or each waiting request would have the files in memory
+            # The slot is held for all steps. Otherwise each waiting request would have its list of files in memory.
+            async with holding_thread_slot():
                 return self._cached(task.id, version) or self._remember(task, version, await self._load(task, timeout))
         return None
 
@@ -156,7 +181,7 @@ class TaskContents:
 
 
 def _from_torrent(task: Task, data: bytes) -> Contents:
-    """Return the contents with the paths that the task asks for."""
+    """Return the contents of the torrent in `data`, with the paths and the selection that the task asks for."""
     torrent, named = read_torrent(data), file_of("torrent", data, task.spec.options).files
     selected, folder = selected_numbers(task.spec.options, len(named)), f"{task.spec.dir}/" if task.spec.dir else ""
     files = [
@@ -178,7 +203,7 @@ def _from_metalink(task: Task, data: bytes) -> Contents:
     files, folder = numbered_files(data, task.spec.options), f"{task.spec.dir}/" if task.spec.dir else ""
     selected = selected_numbers(task.spec.options, len(files))
     return Contents(
-        [ContentFile(folder + one.name, one.size, number in selected) for number, one in enumerate(files, 1)]
+        [ContentFile(folder + file.name, file.size, number in selected) for number, file in enumerate(files, 1)]
     )
 
 
@@ -187,7 +212,11 @@ def _in_published_order(files: Sequence[ContentFile]) -> list[ContentFile]:
 
 
 def _derive_paths(task: Task, files: Sequence[ContentFile]) -> tuple[FileEntry, ...]:
-    """Return all published files if they were moved as one folder, with names that every disk keeps; else nothing."""
+    """Work out the paths of all published files from the first one, without asking the node that has them.
+
+    That is possible if they were published as one folder, with names that every disk accepts unchanged. Otherwise the result
+    is empty.
+    """
     ordered = _in_published_order(files)
     paths = [file.path for file in ordered]
     is_moved_whole = "index-out" not in task.spec.options and task.spec.options.get("allow-overwrite") != "true"
@@ -198,16 +227,17 @@ def _derive_paths(task: Task, files: Sequence[ContentFile]) -> tuple[FileEntry, 
 
 
 def _top_of(task: Task, path: str) -> str:
-    """Return the path up to its first name in the task's `dir`."""
+    """Return the start of `path`, up to and including the first name below the task's `dir`: `dir/name` for `dir/name/a/b`."""
     return "/".join(path.split("/")[: task.spec.dir.count("/") + 2 if task.spec.dir else 1])
 
 
 def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) -> Contents:
+    """Return the `wanted` contents with the paths under which the files were really `published`."""
     files, ordered = wanted.files, _in_published_order(wanted.files)
-    # With `bt-save-metadata`, the .torrent follows the content.
+    # `published` may have one more file at its end: the .torrent that `bt-save-metadata` saves.
     if ordered and [file.length for file in ordered] == [file.length for file in published[: len(ordered)]]:
         paths = {old.path: new.path for old, new in zip(ordered, published, strict=False)}
-        # The files that are not selected follow their folder, because clients import the common path of all files.
+        # Unselected files get the published name of their folder, too, because clients import the common path of all files.
         tops = {_top_of(task, old): _top_of(task, new) for old, new in paths.items()}
 
         def moved(path: str) -> str:
@@ -221,6 +251,7 @@ def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) 
 
 
 def _measured(files: Sequence[ContentFile], torrent: Torrent | None = None) -> Contents:
+    """Return the files as `Contents`, with their estimated sizes in memory and in a response."""
     if sum(len(file.path) for file in files) > MAX_PATHS_CHARS:
         files = ()
     trackers = (url for tier in torrent.trackers for url in tier) if torrent else ()

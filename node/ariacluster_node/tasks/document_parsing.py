@@ -15,10 +15,14 @@ from ariacluster.domain.torrent import read_torrent
 from ariacluster_node.aria2.document_file import decompress
 
 MAX_MIRRORS, MAX_MIRROR_BYTES = 3, 300
-"""Limits of the links that each of these tasks shows, because every node keeps them in memory."""
+"""How many links a task from a split Metalink shows at most, and how long each may be. Every node keeps them in memory."""
 
 
 def decode_upload(kind: str, text: str) -> bytes:
+    """Return the bytes of a torrent or Metalink that was uploaded as base64, decompressed.
+
+    Raises `PayloadTooLarge` or `InvalidInput`, with `kind` ("torrent" or "metalink") as the field.
+    """
     if len(text) > MAX_TEXT:
         raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT, field=kind)
     try:
@@ -29,6 +33,10 @@ def decode_upload(kind: str, text: str) -> bytes:
 
 
 def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_strict: bool = True) -> Document:
+    """Parse a torrent or Metalink, and return its name, its digest, and the size of the files that `options` select.
+
+    Raises `InvalidInput` if a selected file doesn't exist. Without `is_strict`, that happens only if none of them exists.
+    """
     if kind == "torrent":
         torrent = read_torrent(data)
         name, info_hash = torrent.name, torrent.info_hash
@@ -51,13 +59,16 @@ def describe_document(kind: str, data: bytes, options: Mapping[str, str], is_str
 
 
 def numbered_files(data: bytes, options: Mapping[str, str]) -> list[MetalinkFile]:
-    """Return the files of a Metalink that `select-file` counts."""
+    """Return the files of a Metalink that pass the filters in `options`. The numbers in `select-file` refer to this list."""
     filters = {(name, options[name]) for name in file_selection.METALINK_FILTERS if options.get(name)}
     return [file for file in read_metalink(with_base_uri(data, options)).files if filters <= file.filters]
 
 
 def metalink_parts(document: Document, data: bytes, options: Mapping[str, str]) -> dict[str, Document]:
-    """Return the selected downloads of a Metalink by their `select-file`. Files of the same torrent are one download."""
+    """Split a Metalink into its selected downloads, and return each one by the `select-file` value that selects it.
+
+    Each file is a download of its own, except that the files of the same torrent are one download.
+    """
     files = numbered_files(data, options)
     groups: dict[str | int, list[int]] = {}
     for number in sorted(file_selection.selected_numbers(options, len(files))):

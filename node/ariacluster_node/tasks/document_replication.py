@@ -1,7 +1,7 @@
-"""Documents: torrents and Metalinks that were uploaded or that links have led to, and the pages of listings.
+"""Store documents and replicate them to all nodes. A document is a torrent, a Metalink, or a page of a group's listing.
 
-An upload is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
-state refers to, so that any node can run the task, and deletes those that have been unused for a while.
+An upload is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the state
+refers to, so that any node can run the task, and deletes those that have been unused for a while.
 """
 
 import asyncio
@@ -34,16 +34,19 @@ CHECK_INTERVAL_S = 30.0
 """Seconds between checks of the whole state for missing and unused documents."""
 
 READY_INTERVAL_S = 1.0
-"""Seconds between checks until this node's copy of the state is up to date."""
+"""Replaces `CHECK_INTERVAL_S` while this node's copy of the state is incomplete, so that the first check comes soon."""
 
 KEEP_UNUSED_S = 3_600.0
 """Seconds to keep an unused document: its task may still be being submitted, or not have reached this node."""
 
 MAX_PARTS = 1_000
-"""A Metalink with more downloads stays one task, because each task reads the whole document."""
+"""Maximum number of tasks that an uploaded Metalink is split into.
+
+A Metalink with more downloads stays one task, because each task reads the whole document.
+"""
 
 CHUNK_SIZE = 5_000
-"""Tasks checked before the event loop continues with other work: about 1 ms."""
+"""Number of tasks that are checked before the event loop continues with other work. That takes about 1 ms."""
 
 
 class Documents:
@@ -55,6 +58,7 @@ class Documents:
         self._peer_client = peer_client
         self._clock = clock
         self._local: set[str] | None = None
+        """The digests of the documents on this node's disk; None until the folder has been read."""
         self._unneeded_since: dict[str, float] = {}
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
@@ -62,9 +66,13 @@ class Documents:
     # -- upload --------------------------------------------------------------------------------------------------
 
     async def add(self, kind: str, text: str, options: Mapping[str, str], *, is_strict: bool = True) -> Document:
-        """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
-        name of the field or option, `NoQuorum` if no majority stores it. `is_strict`: see `selected_size`."""
-        async with holding_thread_slot():  # once, or each waiting request would keep its decompressed document
+        """Decode and check an uploaded torrent or Metalink (base64 in `text`), and store it on a majority of the voters.
+
+        Raises `InvalidInput` with the name of the field or option, and `NoQuorum` if no majority stores the document. With
+        `is_strict`, every file that `options` select must exist.
+        """
+        # One slot is held for all steps. Otherwise each waiting request would keep its decompressed document in memory.
+        async with holding_thread_slot():
             data = await finish_in_thread(decode_upload, kind, text)
             document = await finish_in_thread(describe_document, kind, data, options, is_strict)
             await self._store_local(document.digest, data)
@@ -72,13 +80,13 @@ class Documents:
         return document
 
     async def keep(self, file: DocumentFile) -> Document:
-        """Store the document that a link has led to. The other nodes fetch it once a task refers to it."""
+        """Store the torrent or Metalink that a link has led to, on this node only. Others fetch it once a task refers to it."""
         document = await asyncio.to_thread(describe_document, file.kind, file.data, {})
         await self._store_local(document.digest, file.data)
         return document
 
     async def share(self, file: DocumentFile) -> Document:
-        """Like `keep`, but on a majority of the voters, as for an upload. Raises `NoQuorum`."""
+        """Store the torrent or Metalink that a link has led to on a majority of the voters. Raises `NoQuorum`."""
         document = await self.keep(file)
         await self._replicate(document.digest, file.data)
         return document
@@ -93,9 +101,12 @@ class Documents:
         return digest
 
     async def size_of(self, document: Document, options: Mapping[str, str], *, is_strict: bool) -> int:
-        """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
-        option, `Unavailable` if the document can't be fetched now."""
-        async with holding_thread_slot():  # first, or each waiting request would have the document in memory
+        """Return the size in bytes of the document's files that `options` select; 0 if it is unknown.
+
+        Raises `InvalidInput` for a wrong option, and `Unavailable` if the document can't be fetched now.
+        """
+        # The slot is taken before the document is read. Otherwise each waiting request would have it in memory.
+        async with holding_thread_slot():
             data = await self.data_of(document.digest)
             return (await finish_in_thread(describe_document, document.kind, data, options, is_strict)).size
 
@@ -108,7 +119,10 @@ class Documents:
         return await asyncio.to_thread(file_of, document.kind, data, options)
 
     async def split_metalink(self, spec: TaskSpec, options: Mapping[str, str]) -> list[TaskSpec]:
-        """Return a task for each download that aria2 makes of an uploaded Metalink. `options`: those of `spec`, decrypted."""
+        """Return one task spec for each download that aria2 makes of an uploaded Metalink.
+
+        `options` are the decrypted options of `spec`.
+        """
         assert spec.document is not None
         async with holding_thread_slot():
             parts = await finish_in_thread(
@@ -126,7 +140,7 @@ class Documents:
         await self.ensure_local(digest)
         try:
             return await self.read(digest)
-        except NotFound as error:  # it was damaged on disk, and is being fetched again
+        except NotFound as error:  # The document was damaged on disk, and is being fetched again.
             raise Unavailable("document.try_again", error=error.message) from None
 
     async def _store_local(self, digest: str, data: bytes) -> None:
@@ -135,6 +149,10 @@ class Documents:
         self._unneeded_since[digest] = self._clock.monotonic()
 
     async def _replicate(self, digest: str, data: bytes) -> None:
+        """Send a document to the other voters, and return once a majority has it. Raises `NoQuorum`.
+
+        A standalone node needs no majority.
+        """
         status, me = self._replica.consensus.status(), self._replica.node_id
         receivers = [member for member in self._replica.state.members.values() if member.id in status.voters]
         missing = len(status.voters) // 2 + 1 - (me in status.voters)
@@ -156,12 +174,16 @@ class Documents:
             for send in pending:
                 send.cancel()
         if missing > 0:
-            await self._replica.sync_for_write(fall_back=True)  # the leader may be gone as well
+            # The leader may be gone as well. Then this node becomes standalone, and needs no majority.
+            await self._replica.sync_for_write(fall_back=True)
             if not self._replica.standalone:
                 raise NoQuorum(refusals[0] if refusals else "document.no_majority")
 
     async def _send_to(self, member: Member, digest: str, data: bytes) -> str:
-        """Return why the node has not stored the document, as a message; empty if it has."""
+        """Send a document to a node.
+
+        Return a message that says why the node has not stored it, or an empty string if it has.
+        """
         try:
             await self._peer_client.send_document(member.api_address, digest, data)
         except AriaClusterError as error:
@@ -176,10 +198,11 @@ class Documents:
         await self._store_local(digest, data)
 
     async def read(self, digest: str) -> bytes:
-        """Return a document, also for other nodes. Raises `NotFound` if this node doesn't have it."""
+        """Return a document from this node's disk, without asking other nodes. Raises `NotFound` if it isn't here."""
         data = await self._folder.get(digest)
         if data is None:
-            (await self._local_digests()).discard(digest)  # it may have been damaged on disk
+            # The document may have been damaged on disk, so it is fetched again.
+            (await self._local_digests()).discard(digest)
             self._wake()
             raise NotFound("document.missing")
         return data
@@ -193,7 +216,7 @@ class Documents:
     # -- the loop -----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Fetch missing documents and delete unused ones, until cancelled."""
         self._wake()
         while True:
             await self._wake.wait(CHECK_INTERVAL_S if self._replica.has_all_tasks else READY_INTERVAL_S)
@@ -218,7 +241,7 @@ class Documents:
                 del self._unneeded_since[digest]
 
     async def _needed_digests(self) -> set[str]:
-        """Return the digests that tasks refer to. Tasks that arrive meanwhile wake the loop again."""
+        """Return the digests of the documents that tasks refer to. A task that is added meanwhile causes another check."""
         needed: set[str] = set()
         for number, task_id in enumerate(list(self._replica.state.order.values()), 1):
             task = self._replica.state.tasks.get(task_id)

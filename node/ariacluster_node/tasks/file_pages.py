@@ -30,21 +30,24 @@ from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.task_descriptions import keeping_nodes
 
 MAX_SCANNED_PAGES = 3
-"""Pages of a listing that one request looks through. Each takes about 0.2 s, and another node may be waiting."""
+"""Maximum number of listing pages that one request looks through. Each takes about 0.2 s, and a node may be waiting."""
 
 
 class FileQuery(NamedTuple):
     """The parameters of `GET /tasks/{id}/files`."""
 
     after: int = 0
+    """Only files with a higher number are listed."""
     limit: int = PAGE_ENTRIES
     status: str = ""
-    """One of `FILE_STATES`; empty for any."""
+    """The status that the listed files must have, one of `FILE_STATES`; empty for any."""
 
     def matches(self, file: TaskFileResource) -> bool:
+        """Return whether the file comes after `after` and has the wanted status."""
         return file.index > self.after and self.status in ("", file.status)
 
     def encode(self) -> str:
+        """Return the parameters as the query string of a URL, including the `?`."""
         return f"?after={self.after}&limit={self.limit}" + (f"&status={self.status}" if self.status else "")
 
 
@@ -71,14 +74,16 @@ class FilePages:
         """Return one page of files. A `forwarded` request comes from another node, and is not passed on again."""
         if task.listing is None:
             whole = await self._task_files.list_files(task, forwarded=forwarded)
-            return whole if forwarded else _slice(whole, query)  # the asking node cuts the page itself
+            # For a forwarded request, the asking node cuts out the page itself.
+            return whole if forwarded else _slice(whole, query)
         nodes = self._best_nodes(task)
         for node in nodes:
             is_own = node.id == self._replica.node_id
             if not is_own and (forwarded or self._is_offline(node)):
                 continue
             with suppress(Unavailable):
-                if not is_own and node.id == task.assigned_to:  # only this node knows the files under way
+                # Only the node that runs the group knows which files are being downloaded.
+                if not is_own and node.id == task.assigned_to:
                     return await self._peers.fetch_files(node.api_address, task.id, query.encode())
                 return _at_node(await self._group_page(task, task.listing, query, node), node)
         page = await self._group_page(task, task.listing, query, None)
@@ -90,7 +95,10 @@ class FilePages:
         )
 
     def _best_nodes(self, group: Task) -> list[Member]:
-        """Return the nodes that may have files. Until there is a result, only the last one to run it has their errors."""
+        """Return the nodes that may have files of the group, in the order in which they should be asked.
+
+        Until the group has a result, the node that ran it last comes first, because only that node knows the errors of files.
+        """
         members = self._replica.state.members
         folders = folders_of(members)
         ranked = sorted(group.copies, key=lambda copy: (copy.state is not CopyState.STORED, copy.surplus))
@@ -103,7 +111,10 @@ class FilePages:
         return self._cluster_status.node(node.id).status == "offline"
 
     async def _rows(self, group: Task, numbers: range, node: Member) -> dict[int, FileRow]:
-        """Return the node's rows. A group also fails if another keeper can't store a file, so add the errors of those."""
+        """Return the node's manifest rows for these file numbers.
+
+        A group also fails if another keeper can't store a file. So for a failed group, the other keepers' errors are added.
+        """
         rows = await self._task_files.rows(group, numbers, node.id)
         if group.state is not TaskState.FAILED:
             return rows
@@ -118,7 +129,7 @@ class FilePages:
         return rows
 
     async def _kept(self, group: Task, numbers: range) -> dict[int, str]:
-        """Return a note for each file in whose place a keeper has other bytes."""
+        """Return a message, by file number, wherever a keeper has another file instead: a user's edit or an older version."""
         notes: dict[int, str] = {}
         folders = folders_of(self._replica.state.members)
         for keeper in keeping_nodes(group, folders):
@@ -132,7 +143,7 @@ class FilePages:
     async def _group_page(
         self, group: Task, listing: StoredListing, query: FileQuery, node: Member | None
     ) -> TaskFilesResource:
-        """Return the files as they are on `node`; without one, from the listing alone."""
+        """Return one page of a group's files with their status on `node`, or from the listing alone if `node` is None."""
         is_running = node is not None and node.id == group.assigned_to and group.state is TaskState.DOWNLOADING
         detail = await self._downloader.detail(group.id) if is_running else None
         running = {file.number: file for file in detail.files} if detail else {}
@@ -183,7 +194,11 @@ def _at_node(page: TaskFilesResource, node: Member) -> TaskFilesResource:
 def _group_file(
     group: Task, number: int, entry: Entry, rows: dict[int, FileRow] | None, running: DetailFile | None
 ) -> TaskFileResource:
-    """Describe one file. `rows` is None if no node could be asked."""
+    """Describe one file of a group for the API.
+
+    `rows` are the manifest rows of a node, or None if no node could be asked. `running` is set while aria2 downloads the
+    file.
+    """
     path, length, available, error = f"{group.spec.path}/{entry.path}", entry.size or 0, 0, ""
     row = rows.get(number) if rows else None
     if running:
@@ -192,7 +207,8 @@ def _group_file(
         status, path, length, available = "completed", row.file.usual_path, row.file.size, row.file.size
     elif row and row.file.error:
         status, error = "failed", row.file.error
-        available = row.file.size if row.file.is_for(entry) else 0  # It may have failed only on another keeper.
+        # The file may be complete here, and have failed only on another keeper.
+        available = row.file.size if row.file.is_for(entry) else 0
     elif row and row.file.is_for(entry):
         status, path, length, error = "missing", row.file.usual_path, row.file.size, row.fault
     elif group.result:
@@ -211,7 +227,7 @@ def _group_file(
 
 
 def _slice(whole: TaskFilesResource, query: FileQuery) -> TaskFilesResource:
-    """Return a page of a task that is no group. A torrent has few enough files to list them at once."""
+    """Cut one page out of the whole file list of a task that is not a group. Even a torrent has few enough files for that."""
     described = (replace(file, status=_status_of(file, whole)) for file in whole.files)
     files = list(islice(filter(query.matches, described), query.limit + 1))
     next_after = files[query.limit - 1].index if len(files) > query.limit else None

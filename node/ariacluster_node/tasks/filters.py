@@ -9,13 +9,17 @@ from ariacluster_node.state.file_locations import HAS_FILES
 
 
 class FileSelector(NamedTuple):
-    """Conditions on the files of a completed task. `folder`: the id of one that must have a copy."""
+    """Conditions on the files of a completed task."""
 
     type: str
+    """One of `FILE_TYPES`; empty for any type."""
     min_size: int
+    """The minimum total size of the files in bytes."""
     folder: str
+    """The id of a download folder that must have a copy; empty for any."""
 
     def fits(self, task: Task) -> bool:
+        """Return whether the task has finished downloading, and its files meet all conditions."""
         return (
             task.result is not None
             and task.result.total_bytes >= self.min_size
@@ -25,13 +29,17 @@ class FileSelector(NamedTuple):
 
 
 class NodeSelector(NamedTuple):
-    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there,
-    and on every node that keeps a copy. A group is on the node that runs it, and on its keepers."""
+    """The condition that a task is on a certain node, given by the ids of the node and of its download folder."""
 
     id: str
     folder: str
 
     def fits(self, task: Task) -> bool:
+        """Return whether the task is on this node.
+
+        A single task is on every node that keeps a copy, and on the node that downloads it until its files have been
+        delivered or moved from there. A group is on the node that runs it, and on its keepers.
+        """
         if task.listing:
             return task.assigned_to == self.id or self.keeps(task)
         for copy in task.copies:
@@ -40,44 +48,52 @@ class NodeSelector(NamedTuple):
         return folder == self.folder if (folder := moved_to(task)) else task.node == self.id
 
     def keeps(self, group: Task) -> bool:
+        """Return whether this node's folder has a permanent copy of the group, even an incomplete one."""
         copy = group.copy_in(self.folder)
         return copy is not None and not copy.surplus
 
 
 def moved_to(task: Task) -> str:
-    """Return the folder for which the task's files have left their downloader; empty if they haven't."""
+    """Return the id of the folder to which the task's files were moved or delivered from their downloader; else empty."""
     if task.result is None or not task.copies or any(copy.original and not copy.surplus for copy in task.copies):
         return ""
     return task.copies[0].folder
 
 
 class TaskSelector(NamedTuple):
-    """Conditions that a task must all meet. `q` has case-folded words; a tag with the value None matches any value."""
+    """The conditions of a filter, all of which a task must meet. A condition with its default value matches every task."""
 
     ids: frozenset[str] = frozenset()
     states: frozenset[TaskState] = frozenset()
     node: NodeSelector | None = None
     tags: frozenset[tuple[str, str | None]] = frozenset()
+    """Required tags as pairs of key and value. The value None matches any value."""
     q: str = ""
+    """Case-folded search words, separated by spaces."""
     files: FileSelector | None = None
     name: str = ""
+    """The exact name that a task must have."""
     attention: bool = False
-    """Whether the tasks that need attention match, as an alternative to `states`."""
+    """Whether tasks that need attention match, in addition to those in one of the `states`."""
     without_lost: bool = False
     """Whether to leave out the completed tasks that have lost their files."""
 
     @property
     def by_state_only(self) -> bool:
-        """Whether it has no condition except `states`, which the state's own indexes can answer."""
+        """Whether there is no condition except `states`, so that the cluster state's own indexes can answer the query."""
         needs_index = self.attention or self.without_lost
         return not (self.ids or self.node or self.tags or self.q or self.files or self.name or needs_index)
 
     @property
     def selects_all(self) -> bool:
+        """Whether there is no condition at all."""
         return self.by_state_only and not self.states
 
     def fits(self, task: Task) -> bool:
-        """Return whether the task meets all conditions except `q`. With `attention`, any state passes."""
+        """Return whether the task meets the conditions that can be checked on the task alone.
+
+        `q` and `without_lost` are not checked. With `attention`, the task's state isn't checked either.
+        """
         return (
             (not self.states or self.attention or task.state in self.states)
             and (self.node is None or self.node.fits(task))
@@ -88,15 +104,16 @@ class TaskSelector(NamedTuple):
         )
 
     def fits_in_part(self, task: Task, *, deletes_files: bool) -> bool:
-        """Return whether a matching task is a group whose finished files the user may not have meant.
+        """Return whether a matching task is a group with files that the user probably doesn't mean to affect.
 
-        One dead link is enough to make a group `failed`, and a node may run a group that only others keep.
+        For example, one dead link is enough to make a whole group `failed`, and a node may run a group that only others keep.
         """
         if not task.listing:
             return False
         if self.node and not self.node.keeps(task):
             return True
-        if not all(word in search_text(task) for word in self.q.split()):  # the search has only found a file
+        # The search has matched only a file within the group.
+        if not all(word in search_text(task) for word in self.q.split()):
             return True
         may_have_files = task.attempt > 0 and task.state not in DOWNLOADED
         selects_by_status = bool(self.states) or self.attention

@@ -1,4 +1,4 @@
-"""Store and read the listings of groups. Each page is a compressed document."""
+"""Store and read the listings of groups. Each page of a listing is compressed, and replicated as a document."""
 
 import zlib
 from collections.abc import AsyncIterator, Sequence
@@ -15,13 +15,13 @@ from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.tasks.document_replication import Documents
 
 MAX_PAGE_BYTES = 64 << 20
-"""Limit of a page after decompression. A usual one has 2 MB."""
+"""Maximum size of one page of a listing after decompression. A usual page has 2 MB."""
 
 _decode = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class Listings:
-    """The listings of all groups."""
+    """Stores and reads the pages of the groups' listings, which name the files of each group."""
 
     def __init__(self, documents: Documents) -> None:
         self._documents = documents
@@ -31,24 +31,24 @@ class Listings:
         return await self._documents.store(await finish_in_thread(_compress, entries))
 
     async def page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
-        """Return the entries of a page by number, also the dropped ones. The first page has the index 0.
+        """Return the entries of a page by file number, including dropped entries. The first page has the index 0.
 
-        Raises `Unavailable` if no node can send the page now, and `InvalidInput` if it is no page.
+        Raises `Unavailable` if no node can send the page now, and `InvalidInput` if the stored data is not a valid page.
         """
         return dict(zip(numbers_of_page(index), await self.read_page(listing.pages[index]), strict=False))
 
     async def read_page(self, digest: str) -> list[Entry]:
-        """Return the entries that `store_page` has stored. Errors as for `page`."""
+        """Return the entries that `store_page` has stored under this digest. Raises the same errors as `page`."""
         return await finish_in_thread(_decompress, await self._documents.data_of(digest))
 
     async def pages(self, listing: StoredListing) -> AsyncIterator[dict[int, Entry]]:
-        """Yield each `page`."""
+        """Yield the entries of each page of the listing, by file number."""
         for index in range(len(listing.pages)):
             yield await self.page(listing, index)
 
 
 def file_spec(group: TaskSpec, entry: Entry) -> TaskSpec:
-    """Return the request for one file, not yet validated. The secrets of `group` must be decrypted."""
+    """Return the spec for downloading one file of a group, not yet validated. The secrets of `group` must be decrypted."""
     if group.urls:
         login = split(group.urls[0]).login
         is_for_server = login and is_trusted(entry.url, group.urls)

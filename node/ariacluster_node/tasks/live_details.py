@@ -18,6 +18,8 @@ from ariacluster_node.tasks.contained_files import Contents, TaskContents
 
 
 class LiveDetails:
+    """Gets the live details of a task from the aria2 that runs it, on this node or on another one."""
+
     def __init__(
         self,
         replica: Replica,
@@ -33,8 +35,11 @@ class LiveDetails:
         self._contents = contents
 
     async def fetch(self, task_id: str, *, forwarded: bool) -> LiveResource:
-        """Return the details of a running task, and the files of a torrent in any state. Raises `Unavailable` if another
-        node doesn't answer. `forwarded`: the request comes from another node, which adds the files of a torrent itself."""
+        """Return the details of a running task, and the files of a torrent in any state.
+
+        `forwarded` tells that the request comes from another node, which adds the files of a torrent itself. Raises
+        `Unavailable` if another node doesn't answer.
+        """
         task = self._task_actions.find(task_id)
         live = await self.ask_aria2(task, forwarded=forwarded)
         if forwarded or task.torrent is None:
@@ -44,23 +49,22 @@ class LiveDetails:
         return await finish_in_thread(_with_files, live, task, contents)
 
     async def ask_aria2(self, task: Task, *, forwarded: bool = False) -> LiveResource:
-        """Like `fetch`, but without the files of a torrent."""
+        """Return aria2's details of a task from the node that runs it, without the files of a torrent."""
         node = task.node if task.state is TaskState.DOWNLOADING or task.seeding is Seeding.ACTIVE else None
         if node is None or (forwarded and node != self._replica.node_id):
             return LiveResource(id=task.id, running=False)
         if node != self._replica.node_id:
             member = self._replica.state.members.get(node)
-            return (
-                LiveResource(id=task.id, running=False)
-                if member is None
-                else await self._peer_client.fetch_live(member.api_address, task.id)
-            )
+            if member is None:
+                return LiveResource(id=task.id, running=False)
+            return await self._peer_client.fetch_live(member.api_address, task.id)
         detail = await self._downloader.detail(task.id)
         if detail is None:
             return LiveResource(id=task.id, running=False)
         folder = f"{task.spec.dir}/" if task.spec.dir else ""
+        files = () if task.torrent else detail.files
         speeds: dict[str, int] = {}
-        for uri, speed in detail.servers:  # one entry per connection
+        for uri, speed in detail.servers:  # aria2 lists a server once for each connection.
             speeds[redact_url(uri)] = speeds.get(redact_url(uri), 0) + speed
         return LiveResource(
             id=task.id,
@@ -76,7 +80,7 @@ class LiveDetails:
                     selected=file.selected,
                     number=file.number,
                 )
-                for file in (() if task.torrent else detail.files)
+                for file in files
             ),
             file_count=len(detail.files),
             servers=[LiveServer(uri=uri, speed=speed) for uri, speed in speeds.items()],
@@ -89,6 +93,7 @@ class LiveDetails:
         )
 
     def _nodes(self, detail: Detail) -> list[LiveNode]:
+        """Return how much this node and each relay have fetched for a download; empty if no relay has helped."""
         members, me = self._replica.state.members, self._replica.node_id
         nodes = [
             LiveNode(id=member.id, name=member.name, uplink=uplink_of(member), downloaded=downloaded, speed=speed)
@@ -109,6 +114,6 @@ def _with_files(live: LiveResource, task: Task, contents: Contents) -> LiveResou
 
 
 def _tracker(url: str) -> str:
-    """Return only the server: private trackers have the user's key anywhere in the rest."""
+    """Return only the scheme and host of a tracker's URL. Private trackers have the user's key anywhere in the rest."""
     parts = split(url)
     return f"{parts.scheme}://{parts.host}"

@@ -1,7 +1,7 @@
-"""Links to this machine that the node's owner has added. Only they may be downloaded without `--allow-local`.
+"""Permit links to this machine if the node's owner has added them. Other such links need `--allow-local`.
 
-The permissions are in the data folder, not in the log, which every member can write. Each is for one task with the request that
-the owner entered: it doesn't hold for a copy of the task, or after a change of its links, headers or route.
+The permissions are in the data folder, not in the log, which every member can write. Each is for one task with the request
+that the owner entered: it doesn't hold for a copy of the task, or after a change of its links, headers or proxy.
 """
 
 import asyncio
@@ -27,10 +27,13 @@ from ariacluster_node.state.replica import Replica
 HOSTS_FILE = Path("/etc/hosts")
 
 LOOKUP_TIMEOUT_S = 1.0
-"""The names of this machine are in its hosts file or on the LAN. A dead name server must not hold up other links."""
+"""Seconds to wait for the lookup of a name that may mean this machine.
+
+Such names are in the hosts file or on the LAN, and resolve quickly. A dead name server must not hold up other links.
+"""
 
 MAX_LOOKUPS = 16
-"""Names that are looked up for one request. A long list of links must not flood the name server."""
+"""Maximum number of names that are looked up for one request. A long list of links must not flood the name server."""
 
 HARMLESS_OPTIONS = frozenset(
     {
@@ -39,12 +42,11 @@ HARMLESS_OPTIONS = frozenset(
         "timeout",
     }
 )  # fmt: skip
-"""Anybody may change these: they don't decide what the server is asked."""
+"""The options that don't affect what a server is asked. Anybody may change them without voiding a task's permission."""
 
 
 class LocalhostLinks:
-    """`permissions`: by task id, as last passed to `save`. `lookup` returns the addresses of a name or raises `OSError`; None
-    if names are for a proxy to look up. `known_hosts`: the names that the owner has given to this machine."""
+    """Grants, stores and checks the permissions of tasks to download from servers on this machine."""
 
     def __init__(
         self,
@@ -57,6 +59,13 @@ class LocalhostLinks:
         lookup: Callable[[str], Awaitable[list[str]]] | None,
         known_hosts: KnownHosts,
     ) -> None:
+        """Start with the `permissions` (by task id) that were last passed to `save`.
+
+        Args:
+            save: Writes all permissions to the disk.
+            lookup: Returns the addresses of a name, or raises `OSError`. None if names are left to a proxy to look up.
+            known_hosts: The names that the owner has given to this machine.
+        """
         self._known_hosts = known_hosts
         self._replica = replica
         self._me = me
@@ -75,15 +84,17 @@ class LocalhostLinks:
         return ()
 
     async def permit(self, submits: Sequence[Submit]) -> list[Submit]:
-        """Durably permit the owner's new tasks whose links lead to this machine. Return all tasks. The permitted ones are
-        pinned to this node, because on any other node their links would lead to that node's machine."""
+        """Save a permission for each of the owner's new tasks whose links lead to this machine, and return all the commands.
+
+        The permitted tasks are pinned to this node, because on any other node their links would lead to that node's machine.
+        """
         me = self._replica.state.record_of(self._me)
         origins = {
             submit.task: origins_of(submit.spec)
             for submit in submits
             if me.may_run(submit.spec.node, submit.spec.tags.items())
         }
-        own = await self._own_hosts(_host_of(origin) for some in origins.values() for origin in some)
+        own = await self._own_hosts(_host_of(origin) for task_origins in origins.values() for origin in task_origins)
         new = {
             submit.task: Permission(self._digest(submit.spec), servers)
             for submit in submits
@@ -92,7 +103,10 @@ class LocalhostLinks:
         if new:
             await self._add(new)
         replace = msgspec.structs.replace
-        return [replace(one, spec=replace(one.spec, node=self._me.id)) if one.task in new else one for one in submits]
+        return [
+            replace(submit, spec=replace(submit.spec, node=self._me.id)) if submit.task in new else submit
+            for submit in submits
+        ]
 
     async def own_servers(self, spec: TaskSpec) -> tuple[str, ...]:
         """Return the servers that `permit` would allow a task with this spec to use."""
@@ -104,10 +118,10 @@ class LocalhostLinks:
     async def _own_hosts(self, hosts: Iterable[str]) -> set[str]:
         """Return the hosts that are this machine."""
         distinct = dict.fromkeys(hosts)
-        own = await asyncio.to_thread(lambda: {one for one in distinct if is_own_name(one) or is_this_machine(one)})
+        own = await asyncio.to_thread(lambda: {host for host in distinct if is_own_name(host) or is_this_machine(host)})
 
         async def look_up(name: str) -> None:
-            with suppress(OSError):  # includes TimeoutError
+            with suppress(OSError):  # `TimeoutError` is an `OSError`, too.
                 async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                     if self._lookup and any(map(is_this_machine, await self._lookup(name))):
                         own.add(name)
@@ -117,7 +131,10 @@ class LocalhostLinks:
         return own
 
     def _chosen_by_owner(self, hosts: Iterable[str]) -> list[str]:
-        """Return the names with which the owner may mean this machine. Anybody can point a public name to it. Blocking."""
+        """Return those of the host names that are in the hosts file or that the owner has given to this machine.
+
+        Only these may count as this machine, because anybody can point a public name to it. This reads a file, and so blocks.
+        """
         listed: set[str] = set()
         with suppress(OSError):
             lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
@@ -126,10 +143,13 @@ class LocalhostLinks:
 
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
-            # Tasks of this run may still be on their way into the state.
+            # Only permissions from earlier runs of the node are cleaned up, because newer tasks may not have reached the
+            # state yet.
             is_complete = self._replica.has_all_tasks
             removed = self._from_earlier_runs - self._replica.state.tasks.keys() if is_complete else set()
-            permissions = {task: one for task, one in self._permissions.items() if task not in removed} | new
+            permissions = {
+                task: permission for task, permission in self._permissions.items() if task not in removed
+            } | new
             try:
                 await self._save(permissions)
             except StartFailed as error:
@@ -137,7 +157,10 @@ class LocalhostLinks:
             self._permissions = permissions
 
     def _digest(self, spec: TaskSpec) -> str:
-        """Identify what the task sends to its servers. Decrypted, because a merge of clusters changes the key."""
+        """Return a hash of what the task sends to its servers.
+
+        The spec is decrypted first, because a merge of clusters changes the encryption key.
+        """
         spec = self._credentials.decrypt(spec)
         options = {key: value for key, value in spec.options.items() if key not in HARMLESS_OPTIONS}
         request = (spec.urls, spec.headers, options, spec.document)

@@ -30,31 +30,33 @@ from ariacluster_node.tasks.filters import FileSelector, NodeSelector, TaskSelec
 from ariacluster_node.tasks.sort_and_search_index import SCAN_CHUNK_SIZE, TaskIndex, chunks, seqs_of
 
 MAX_SNAPSHOTS = 32
-"""Snapshots kept at a time: 0.8 MB each with 100,000 tasks."""
+"""Maximum number of stored list orders (`ListSnapshot`). Each takes 0.8 MB with 100,000 tasks."""
 
 SNAPSHOT_S = 600.0
-"""Seconds a client may take between two pages."""
+"""Seconds that a client may take between two pages of a sorted list, before its cursor expires."""
 
 CACHE_SIZE = 4
-"""Recent query results kept, for clients that page by offset and repeat the same query."""
+"""Number of recent query results that are kept, for clients that page by offset and repeat the same query."""
 
 CACHE_S = 1.0
-"""Seconds a result sorted by speed or progress is reused, although every status report changes it."""
+"""Seconds for which a list sorted by speed or progress is reused, although every status report changes that order."""
 
 MAX_WORDS = 50
-"""Different words of a search. Each takes a pass over all tasks."""
+"""Maximum number of different words in a search. Each word takes a pass over all tasks."""
 
 
 class Page(NamedTuple):
-    """`total` is the number of matching tasks. `cursor` leads to the next page; None if this is the last."""
+    """One page of a list of tasks."""
 
     tasks: list[TaskResource]
     total: int
+    """The number of matching tasks on all pages."""
     cursor: str | None
+    """The cursor that leads to the next page; None if this page is the last."""
 
 
 class ListSnapshot(NamedTuple):
-    """The order of a list when the client requested its first page."""
+    """The order of a list of tasks at the time when a client requested its first page."""
 
     selector: TaskSelector
     sort: str
@@ -62,11 +64,14 @@ class ListSnapshot(NamedTuple):
 
 
 class CachedResult(NamedTuple):
-    """The matching tasks in order, for a version of the state and a time (s)."""
+    """The result of a recent query, which is reused while the state is unchanged."""
 
     version: int
+    """The `TaskIndex.version` for which the result is valid."""
     at: float
+    """When the query ran, in monotonic seconds."""
     seqs: "array[int]"
+    """The sequence numbers of the matching tasks, in order."""
 
 
 class TaskQuery:
@@ -90,6 +95,7 @@ class TaskQuery:
         self._contents = contents
         self._clock = clock
         self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
+        """The snapshots by the token in their cursors, each with the time of its last use (monotonic seconds)."""
         self._cache: dict[tuple[TaskSelector, str], CachedResult] = {}
 
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
@@ -97,7 +103,7 @@ class TaskQuery:
         member = self._node_actions.find_ever(request.node) if request.node is not None else None
         statuses = [TaskState.COMPLETED if status == INTACT else status for status in request.status]
         return TaskSelector(
-            ids=frozenset(one.lower() for one in request.ids),
+            ids=frozenset(task_id.lower() for task_id in request.ids),
             states=frozenset(_parse_state(status) for status in statuses if status != ATTENTION),
             attention=ATTENTION in request.status,
             without_lost=INTACT in request.status and TaskState.COMPLETED not in request.status,
@@ -122,11 +128,12 @@ class TaskQuery:
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
 
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
-        """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
-        fewer if they exceed the budget of a response.
+        """Return a page of at most `limit` matching tasks; fewer if they would make the response too large.
 
-        `sort` is one of `routes.SORTS`, reversed by a leading `-`. Raises `InvalidInput` for an unknown order or
-        cursor, `Conflict` for an expired cursor.
+        The page begins at `cursor`, which comes from the previous page, or else after the first `offset` tasks. `sort` is one
+        of `routes.SORTS`, reversed by a leading `-`.
+
+        Raises `InvalidInput` for an unknown order or cursor, and `Conflict` for an expired cursor.
         """
         name = sort.removeprefix("-")
         if name not in SORTS:
@@ -150,6 +157,7 @@ class TaskQuery:
     async def _page_by_seq(
         self, selector: TaskSelector, sort: str, cursor: int | None, offset: int, limit: int
     ) -> Page:
+        """Return a page in order of submission. `cursor` is the sequence number of the last task on the previous page."""
         backwards = sort.startswith("-")
         state = self._replica.state
         seqs: Sequence[int]
@@ -168,12 +176,13 @@ class TaskQuery:
             chosen = list(seqs[start : start + limit])
             more = total > start + limit
         tasks, covered = self._read_page(selector, chosen, limit)
-        return Page(tasks, total, str(chosen[covered - 1]) if covered and (more or covered < len(chosen)) else None)
+        has_next_page = covered > 0 and (more or covered < len(chosen))
+        return Page(tasks, total, str(chosen[covered - 1]) if has_next_page else None)
 
     # -- other orders -------------------------------------------------------------------------------------------
 
     def _store_snapshot(self, snapshot: ListSnapshot) -> str:
-        """Store a snapshot of the list. Return its token."""
+        """Store the order of a list, and return the token by which a cursor refers to it. Old snapshots are dropped."""
         now = self._clock.monotonic()
         for old in [token for token, (_, used_at) in self._snapshots.items() if now - used_at > SNAPSHOT_S]:
             del self._snapshots[old]
@@ -195,20 +204,27 @@ class TaskQuery:
         return Page(tasks, len(snapshot.seqs), f"{token}.{at + covered}" if at + covered < len(snapshot.seqs) else None)
 
     def _read_page(self, selector: TaskSelector, seqs: Sequence[int], limit: int) -> tuple[list[TaskResource], int]:
-        """Return the tasks of a page, and how many of `seqs` it covers. Later tasks take the place of those that are gone or no
-        longer match."""
+        """Return up to `limit` of the tasks in `seqs` as a page, and how many items of `seqs` the page has used up.
+
+        Tasks that are gone or no longer match are skipped, and later ones take their place.
+        """
         state = self._replica.state
         tasks = ((place, state.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := state.order.get(seq)))
         chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
         resources = fitting(self._task_actions.resources(chosen.values()))
         is_full = len(resources) < len(chosen) or len(resources) == limit
-        return resources, list(chosen)[len(resources) - 1] + 1 if is_full else len(seqs)
+        if not is_full:
+            return resources, len(seqs)
+        last_place = list(chosen)[len(resources) - 1]
+        return resources, last_place + 1
 
     # -- selection ----------------------------------------------------------------------------------------------
 
     async def _seqs(self, selector: TaskSelector, sort: str) -> "array[int]":
-        """Return the sequence numbers of all matching tasks in order. Snapshots share the result, so it must not be
-        modified."""
+        """Return the sequence numbers of all matching tasks in the order `sort`.
+
+        The cache and the snapshots share the result, so it must not be modified.
+        """
         if selector.attention:
             return await self._seqs_with_attention(selector, sort)
         if selector.without_lost:
@@ -217,7 +233,7 @@ class TaskQuery:
             return array("Q", filterfalse(lost.__contains__, found)) if lost else found
         if selector.ids and sort == "created":
             tasks = self._replica.state.tasks
-            chosen = {task.seq for i in selector.ids if (task := tasks.get(i))}
+            chosen = {task.seq for task_id in selector.ids if (task := tasks.get(task_id))}
             return array("Q", await self._filter(selector, sorted(chosen)))
         cache_key, now = (selector, sort), self._clock.monotonic()
         cached = self._cache.get(cache_key)
@@ -239,7 +255,10 @@ class TaskQuery:
         return found
 
     async def _seqs_with_attention(self, selector: TaskSelector, sort: str) -> "array[int]":
-        """Like `_seqs`. The result is not cached, because a task can come to need attention without any change of the state."""
+        """Return the sorted sequence numbers of the matching tasks for a filter that includes those that need attention.
+
+        The result is not cached, because a task can come to need attention without any change of the state.
+        """
         wanted = await self._attention.seqs()
         for task_state in selector.states:
             wanted.update(seqs_of(self._replica.state, task_state))
@@ -247,8 +266,10 @@ class TaskQuery:
         return array("Q", filter(wanted.__contains__, others))
 
     async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
-        """Return the matching tasks. Works in chunks, as each condition takes about 10 ms for 100,000 tasks, which would
-        block the event loop."""
+        """Return those of the sequence numbers whose tasks match, in the same order.
+
+        This works in chunks, because each condition takes about 10 ms for 100,000 tasks, which would block the event loop.
+        """
         if selector.by_state_only and not selector.states:
             return seqs
         texts = await self._task_index.search_texts() if selector.q else {}
@@ -263,7 +284,10 @@ class TaskQuery:
         return found
 
     async def _groups_with_file(self, words: str) -> set[int]:
-        """Return the sequence numbers of the groups in which a search finds one of the first files, as in a torrent."""
+        """Return the sequence numbers of the groups that have a file whose path contains all the search words.
+
+        Only the first files of each group are searched, as with a torrent.
+        """
         state, found = self._replica.state, set()
         for group in [state.tasks[task_id] for task_id in state.groups]:
             contents = await self._contents.read(group)
@@ -291,7 +315,7 @@ class TaskQuery:
 
 
 def _search(words: str, seqs: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
-    for word in words.split():  # a pass per word is much faster than `all` per task
+    for word in words.split():  # One pass per word is much faster than calling `all` for each task.
         seqs = [seq for seq in seqs if word in texts.get(seq, "")]
     return seqs
 

@@ -21,10 +21,10 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.filters import moved_to, search_text
 
 CHUNK_SIZE = 500
-"""Tasks indexed before the event loop continues with other work: about 3 ms."""
+"""Number of tasks that are indexed before the event loop continues with other work. That takes about 3 ms."""
 
 SCAN_CHUNK_SIZE = 8_192
-"""Sequence numbers processed before the event loop continues with other work: 1 to 3 ms."""
+"""Number of tasks that are filtered or copied before the event loop continues with other work. That takes 1 to 3 ms."""
 
 KEEP_S = 600.0
 """Seconds to keep an unused index: it takes about 20 MB with 100,000 tasks and slows down each change a little."""
@@ -32,12 +32,16 @@ KEEP_S = 600.0
 T = TypeVar("T")
 
 Key = tuple[str, int] | tuple[int, int]
+"""The sort key of a task: the value to sort by, followed by the task's sequence number."""
 
 K = TypeVar("K", bound=Key)
 
 
 def seqs_of(state: ClusterState, task_state: TaskState | None = None) -> Sequence[int]:
-    """Return the ascending sequence numbers of the tasks in a state, by default of all. They follow `state`."""
+    """Return the ascending sequence numbers of the tasks that are in `task_state`, or of all tasks.
+
+    The result is a live view, which changes with the cluster state.
+    """
     return (state.by_state[task_state] if task_state else state.order).keys()
 
 
@@ -62,7 +66,10 @@ def _tag_key(task: Task) -> Key:
 
 
 def _section_key(section: str, task: Task) -> Key:
-    """Tasks without a section come last; in each section, the running ones come first."""
+    """Return a sort key that groups tasks by a label (`section`), such as their node or their tags.
+
+    Tasks with an empty label come last. Within each group, the running tasks come first.
+    """
     return (f"{not section:d}{section}\0{task.state is not TaskState.DOWNLOADING:d}", task.seq)
 
 
@@ -77,25 +84,29 @@ SORT_KEYS: dict[str, Callable[[Task], Key]] = {
 
 
 class LazyIndex:
-    """An index over the tasks that follows changes. Tasks that change while it is being built and haven't been
-    read yet are read later in their current version."""
+    """Base class for an index over all tasks that is built on first use, and then kept up to date.
+
+    The index is built in chunks. A task that changes before its chunk is reached is read in its current version.
+    """
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
         self._replica = replica
         self._clock = clock
         self._building = asyncio.Lock()
-        self._generation = 0  # number of times the state was replaced
+        self._generation = 0
+        """Counts how often the index was cleared, so that a build in progress can tell that it must start again."""
         self._complete = False
         self._used_at = 0.0
 
     async def ready(self) -> None:
-        """Return once the index is complete."""
+        """Build the index if necessary, and return once it is complete."""
         self._used_at = self._clock.monotonic()
         async with self._building:
             while not self._complete:
                 await self._build()
 
     def follow(self, applied: ApplyResult | None) -> None:
+        """Update the index after a log entry, or clear it if it is unused or if the whole state was replaced (None)."""
         if applied is None:
             self._forget()
         elif self._clock.monotonic() - self._used_at > KEEP_S:
@@ -127,9 +138,11 @@ class LazyIndex:
         raise NotImplementedError
 
     def change(self, change: Change) -> None:
+        """Update the index for one task that was added, changed or removed."""
         raise NotImplementedError
 
     def clear(self) -> None:
+        """Remove all tasks from the index."""
         raise NotImplementedError
 
 
@@ -164,11 +177,12 @@ class SortIndex(LazyIndex, Generic[K]):
         self._sorted = SortedList()
 
     async def keys(self) -> "SortedList[K]":
-        """Return the keys. They follow the state: read them before the next `await`."""
+        """Return the sorted keys. The list changes with the state, so read it before the next `await`."""
         await self.ready()
         return self._sorted
 
     async def seqs(self) -> list[int]:
+        """Return the sequence numbers of the indexed tasks, in the order of their keys."""
         await self.ready()
         found: list[int] = []
         for chunk in chunks(list(self._sorted), SCAN_CHUNK_SIZE):
@@ -216,11 +230,11 @@ class TaskIndex:
         self._folders = folders_of(replica.state.members)
         self._search = SearchIndex(replica, clock)
         self.version = 0
-        """Increases with every change of the state."""
+        """A counter that increases with every change of the state, so that cached results can be checked."""
         replica.watch(self._on_applied)
 
     async def sorted_by(self, sort: str) -> list[int]:
-        """Return all sequence numbers sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
+        """Return the sequence numbers of all tasks, ascending by one of `routes.SORTS`, with ties in order of submission."""
 
         def seqs(task_state: TaskState | None = None) -> list[int]:
             return list(seqs_of(self._replica.state, task_state))
@@ -244,13 +258,15 @@ class TaskIndex:
         return await self._orders[sort].seqs()
 
     async def search_texts(self) -> dict[int, str]:
-        """Return the search texts by sequence number. The dict follows the state while it is read, so a task may be
-        missing."""
+        """Return the text that a search looks through for each task, by sequence number.
+
+        The dict changes with the state, so a task that has been removed meanwhile may be missing.
+        """
         await self._search.ready()
         return self._search.by_seq
 
     def _running(self) -> dict[int, tuple[int, float]]:
-        """Return speed and completed share of the tasks that nodes report."""
+        """Return the speed (bytes/s) and completed fraction of each unfinished task in a status report, by sequence number."""
         tasks = self._replica.state.tasks
         return {
             task.seq: (progress.speed if task.state is TaskState.DOWNLOADING else 0, progress.completed / total)
@@ -279,7 +295,7 @@ class TaskIndex:
 async def _sorted_by_value(
     seqs: list[int], values: dict[int, int] | dict[int, float], last: Sequence[int]
 ) -> list[int]:
-    """Return the tasks without a value, then those with one sorted by it, then `last`."""
+    """Return the sequence numbers that have no entry in `values`, then those in `values` by their value, and then `last`."""
     excluded = values.keys() | set(last)
     found: list[int] = []
     for chunk in chunks(seqs, SCAN_CHUNK_SIZE):
@@ -289,5 +305,6 @@ async def _sorted_by_value(
 
 
 def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    """Yield consecutive slices of `items` with at most `size` items each."""
     for start in range(0, len(items), size):
         yield items[start : start + size]

@@ -1,5 +1,7 @@
-"""Submit tasks, one or thousands, and edit them. Only the form of a new task is checked here, because this node's copy may
-be outdated: its delivery and duplicates are decided when the log entry is applied.
+"""Submit new tasks, one or thousands at a time, and edit existing ones.
+
+Only the form of a new task is checked here, because this node's copy of the state may be outdated. Its delivery target and
+its duplicates are decided when the log entry is applied.
 """
 
 import asyncio
@@ -66,25 +68,28 @@ from ariacluster_node.tasks.document_replication import Documents
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 
 CHUNK_SIZE = 200
-"""Task ids that are made at a time."""
+"""Number of random task ids that are generated at a time for a batch."""
 
 MAX_REQUEST_BYTES = 16 * 1024 * 1024
-"""Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
+"""Maximum bytes that the tasks of one request may add to the log. The defaults of a list count once for each task."""
 
 MAX_EXPANDED_BYTES = 2 * MAX_REQUEST_BYTES
-"""Limit of a request after its shared values are copied into each task. It equals the size of the largest batch."""
+"""Maximum size of a request after its shared values are copied into each task. It equals the size of the largest batch."""
 
 SHORT_ITEM_BYTES = 256
-"""Size of a task's result without explanations, at most."""
+"""Maximum size of one task's item in the response to a batch, once its explanations are left out."""
 
 MAX_REFRESHED = 50
-"""Tasks whose files are checked for one request, all at once."""
+"""Maximum number of tasks whose files are checked on the disks for one request. All checks run concurrently."""
 
 EDIT_ATTEMPTS = 3
-"""Attempts per edit: somebody else may change the same task meanwhile."""
+"""How often an edit is tried. A try fails if somebody else changes the same task meanwhile."""
 
 PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
-"""Stands for the link of an uploaded document during validation. The same rules apply to both."""
+"""A dummy magnet link that lets a task without a link of its own, such as an uploaded torrent, pass validation.
+
+The same rules apply to an uploaded document as to a magnet link.
+"""
 
 EMPTY_SPEC = TaskSpec(urls=())
 
@@ -92,7 +97,10 @@ SPEC_FIELDS = tuple(name for name in TaskPatch.__struct_fields__ if name in Task
 """Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""
 
 _Item = TaskCreate | Callable[[], TaskCreate] | InvalidInput
-"""A task of a batch. Those of a list are made one at a time, because each has a copy of the defaults."""
+"""One task of a batch: its request, a function that creates the request, or the error of an invalid line.
+
+The requests of an imported list are created one at a time, because each has a copy of the defaults.
+"""
 
 
 class Submissions:
@@ -122,9 +130,15 @@ class Submissions:
         self._check_copies = check_copies
 
     async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
-        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
-        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
-        `localhost_links`."""
+        """Submit a task, and return its id once it is committed.
+
+        Raises `Duplicate`, with the other task's id, if another task downloads the same file.
+
+        Args:
+            key: The request's Idempotency-Key. Repeating a request with the same key returns the same task.
+            task_id: An unused id for the task; by default, one is generated.
+            by_owner: Whether the request comes from this node's owner, whose links may lead to this machine.
+        """
         spec = await self._with_document(create) or self.validate(create)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
@@ -138,8 +152,15 @@ class Submissions:
     async def submit_from_rpc(
         self, create: TaskCreate, task_id: str, paths: ClientPaths | None, repeats: Task | None
     ) -> list[str]:
-        """Submit the download of an aria2 client, and return the ids of its tasks: an uploaded Metalink has one for each file.
-        `task_id`: an unused id for the first. `repeats`: the task from which `create` has its secrets."""
+        """Submit the download of an aria2 client, and return the ids of its tasks.
+
+        An uploaded Metalink becomes one task for each of its files.
+
+        Args:
+            task_id: An unused id for the first task.
+            paths: The folder and the file name as the client has spelled them.
+            repeats: The existing task from which `create` has taken its secrets, if any.
+        """
         spec = await self._with_document(create, is_strict=False) or self.validate(create, repeats)
         spec = msgspec.structs.replace(spec, from_rpc=True, client_paths=paths)
         if paths:
@@ -151,7 +172,7 @@ class Submissions:
         )
         await self._catch_up()
         ids = [task_id, *_ids(len(specs))][: len(specs)]
-        submits = [self._command(*one, create, None) for one in zip(ids, specs, strict=True)]
+        submits = [self._command(part_id, part, create, None) for part_id, part in zip(ids, specs, strict=True)]
         if submits and (refusal := next(filter(None, await self._replica.propose(submits)), None)):
             raise _refused(refusal)
         return ids
@@ -159,12 +180,18 @@ class Submissions:
     async def submit_all(
         self, creates: Sequence[TaskCreate], key: str | None, *, by_owner: bool = False
     ) -> BatchResult:
-        """Submit several tasks; some may be refused. Committed when this returns. Of two duplicates, the first is accepted."""
+        """Submit several tasks, and return which were accepted and which refused, once they are committed.
+
+        If two tasks of the batch download the same file, the first is accepted.
+        """
         result = await self._submit_batch([(0, create) for create in creates], key, field="tasks", by_owner=by_owner)
         return _within_budget(result)
 
     async def import_list(self, request: ImportRequest, key: str | None) -> BatchResult:
-        """Submit the tasks of a list or aria2 input file. `defaults` applies where the list has no value."""
+        """Submit the tasks of a list of links or an aria2 input file.
+
+        The request's `defaults` apply where the list has no value.
+        """
         defaults = request.defaults
         if any(value is not None for value in (defaults.url, defaults.urls, defaults.torrent, defaults.metalink)):
             raise InvalidInput("input.links_in_defaults", field="defaults")
@@ -188,7 +215,11 @@ class Submissions:
         return _within_budget(msgspec.structs.replace(result, results=results))
 
     async def edit(self, task_id: str, patch: TaskPatch, paths: ClientPaths | None = None, *, login: str = "") -> None:
-        """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
+        """Change a task. Raises `InvalidTransition` if the task has ended, and `InvalidInput` for an invalid field.
+
+        `paths` has the new folder and file name as an aria2 client has spelled them. `login` is a new `user:password` for the
+        task's links.
+        """
         for tries_left in reversed(range(EDIT_ATTEMPTS)):
             task = self._replica.state.tasks.get(task_id)
             if task is None:
@@ -207,7 +238,10 @@ class Submissions:
                     raise
 
     async def refresh_copies(self, task_ids: Iterable[str]) -> None:
-        """Have the files of the first of these tasks checked, so that the table knows if a user has deleted them."""
+        """Make the nodes check that they still have the files of these tasks, and report those that a user has deleted.
+
+        Only the first `MAX_REFRESHED` tasks that have files are checked.
+        """
         tasks = (
             task for task in map(self._replica.state.tasks.get, task_ids) if task and (task.result or task.listing)
         )
@@ -215,7 +249,9 @@ class Submissions:
             await asyncio.gather(*checks)
 
     async def _refresh_duplicates(self, submits: Iterable[Submit]) -> None:
-        state, specs = self._replica.state, (one.spec for one in submits if one.reject_duplicate)
+        """Check the files of existing tasks that new tasks would duplicate. A deleted file must not count as a duplicate."""
+        state = self._replica.state
+        specs = (submit.spec for submit in submits if submit.reject_duplicate)
         found = (
             islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)
             for spec in islice(specs, 10 * MAX_REFRESHED)
@@ -223,18 +259,23 @@ class Submissions:
         await self.refresh_copies(task.id for tasks in found for task in tasks)
 
     def request_of(self, task: Task) -> TaskSpec:
-        """Return what was submitted, with its passwords. Not for responses."""
+        """Return the task's spec with its passwords decrypted. The result must never appear in a response."""
         return self._credentials.decrypt(task.spec)
 
     @property
     def may_be_stranger(self) -> bool:
-        """Whether the current request has no credential, and this node can't know if the cluster is still open. Valid after
-        `Replica.sync_for_write`."""
+        """Whether the current request has no credential, and this node can't know if the cluster has been locked meanwhile.
+
+        That is the case while the node has no leader. The value is valid only after `Replica.sync_for_write`.
+        """
         return self._replica.standalone and CREDENTIAL.get() == ANONYMOUS and not IS_TRUSTED.get()
 
     async def relink(self, task: Task, request: RelinkRequest, *, by_admin: bool) -> None:
-        """Give a task another link to the same file. A new link gets the stored secrets only `by_admin`, and only on the same
-        server: anybody else could point it at a private page there, and read the response."""
+        """Give a task another link to the same file.
+
+        A new link gets the task's stored secrets only if an admin asks (`by_admin`), and only on the same server. Anybody
+        else could point the link at a private page on that server, and read the response.
+        """
         refuse_group(task)
         urls, headers = task_validation.validate_links(urls_of(request), request.headers, task.spec)
         # The links may come from `request_of`, so only those that the task doesn't have count as entered.
@@ -255,11 +296,14 @@ class Submissions:
         await self._replica.change_current(command)
 
     async def trust(self, task: Task, request: TrustRequest) -> None:
-        """Retry a failed task with a new login, which the hosts of the request get, too."""
+        """Retry a failed task with a new login, which may also be sent to the additional hosts that the request names."""
         protocols = {"ftp" if url.lower().startswith(("ftp:", "sftp:")) else "http" for url in task.spec.urls}
-        protocols = protocols or {"ftp", "http"}  # a named list may have any links
+        # A named list has no link of its own, and its entries may use any protocol.
+        protocols = protocols or {"ftp", "http"}
         given = {"user": request.user, "passwd": request.password}
-        login = {f"{one}-{name}": value for one in sorted(protocols) for name, value in given.items() if value}
+        login = {
+            f"{protocol}-{name}": value for protocol in sorted(protocols) for name, value in given.items() if value
+        }
         if not (login or request.headers):
             raise InvalidInput("input.no_login", field="user")
         entered = TaskSpec(urls=(), options=login, headers=tuple(request.headers))
@@ -286,6 +330,10 @@ class Submissions:
         field: str,
         by_owner: bool = False,
     ) -> BatchResult:
+        """Validate and submit the tasks of a batch. Each item is paired with its line in the list, or with 0.
+
+        `field` is the field of the request that an error about the whole batch names.
+        """
         if len(items) > MAX_BATCH:
             raise InvalidInput("request.many_tasks", most=MAX_BATCH, n=len(items), field=field)
         await self._catch_up()
@@ -317,7 +365,8 @@ class Submissions:
                 spec = await self._with_document(create) or self.validate(create)
                 submits[position] = self._command(task_id, spec, create, key)
             except AriaClusterError as error:
-                if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
+                # The errors must fit into the response: a huge, invalid default would be quoted once for each task.
+                if not budget.admit((error.message, error.field)):
                     detail = problem_of(error).detail
                     raise PayloadTooLarge("request.many_problems", problem=detail, field=field) from None
                 results.append(BatchItem(problem=problem_of(error), line=line))
@@ -342,7 +391,10 @@ class Submissions:
         )
 
     async def _with_document(self, create: TaskCreate, *, is_strict: bool = True) -> TaskSpec | None:
-        """Store an uploaded document on a majority of the nodes. Return None if there is none."""
+        """Store the request's uploaded torrent or Metalink on a majority of the nodes, and return the validated spec.
+
+        Return None if the request has no upload.
+        """
         given = {"torrent": create.torrent, "metalink": create.metalink}
         uploads = {kind: text for kind, text in given.items() if text is not None}
         if not uploads:
@@ -359,7 +411,10 @@ class Submissions:
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
     def validate(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
-        """Validate a request and encrypt its secrets."""
+        """Validate a request, and return the task's spec with encrypted secrets.
+
+        `repeats` is the existing task from which the request has taken its secrets, if any.
+        """
         options: dict[str, Any] = {name: getattr(create, name) for name in SPEC_FIELDS}
         options["not_before"] = _to_ms(create.not_before)
         options["deliver_to"] = resolve_here(create.deliver_to, self._local_node.member)
@@ -367,18 +422,25 @@ class Submissions:
         urls = [to_content_link(url, self._replica.state.settings.hf_endpoint) for url in urls_of(create)]
         spec = task_validation.validate_task(urls=urls, now=now, **options)
         stored = self._encrypt(spec, repeats)
-        task_validation.validate_size(stored)  # a hand-over or merge needs room for the rest of the task
+        # The size is limited because the whole task must fit into one log entry when it is imported into a cluster later.
+        task_validation.validate_size(stored)
         return stored
 
     def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = EMPTY_SPEC) -> TaskSpec:
-        """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
-        from `source`. `entered`: the part of it that the request contains."""
+        """Return a new or changed spec with its secrets encrypted, as it is stored.
+
+        `source` is the task from which the spec has inherited secrets, and `entered` is the part of the spec that the request
+        itself contains. Raises `InvalidInput` if the spec would let others read the inherited secrets.
+        """
         if source is not None:
             check_inherited(spec, self.request_of(source), entered)
         return self._credentials.encrypt(spec)
 
     def patched(self, task: Task, patch: TaskPatch, login: str = "") -> TaskSpec:
-        """Return the spec that an edit would give the task. `login`: a new one for its links. Raises `InvalidInput`."""
+        """Return the spec that an edit would give the task, without changing anything. Raises `InvalidInput`.
+
+        `login` is a new `user:password` for the task's links.
+        """
         old = self._credentials.decrypt(task.spec)
         options: dict[str, Any] = {name: getattr(old, name) for name in SPEC_FIELDS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
@@ -423,7 +485,10 @@ class Submissions:
         return stored if login else msgspec.structs.replace(stored, urls=task.spec.urls)
 
     async def _size_of(self, new: TaskSpec, task: Task) -> int | None:
-        """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""
+        """Return the task's size in bytes after an edit that selects other files; None if the size doesn't change.
+
+        The size is 0 if it is unknown until aria2 reports it.
+        """
         if file_selection.same_selection(new.options, task.spec.options):
             return None
         if document := task.torrent or new.document:
@@ -431,14 +496,19 @@ class Submissions:
         return 0 if task_validation.has_document_link(new) else None
 
     async def _catch_up(self) -> None:
-        """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during
-        an import not even the log has all settings and members."""
+        """Wait for this node's copy of the state to catch up, if the node knows that it is behind.
+
+        Task ids depend on the merged clusters, and uploads depend on the voters. During an import, not even the log has all
+        settings and members.
+        """
         if self._replica.stale:
             await self._replica.sync_for_write(fall_back=True)
 
     def _id_of(self, key: str) -> str:
-        """Derive the task id from an Idempotency-Key, so that keys needn't be stored. The key may have been used in a cluster
-        that was merged into this one."""
+        """Derive a task id from an Idempotency-Key, so that keys needn't be stored.
+
+        If the key has been used in a cluster that was merged into this one, the id from that cluster is returned.
+        """
         state, membership = self._replica.state, self._local_node.membership
         clusters = (membership.cluster_id if membership else "", *state.merged_clusters)
         ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
@@ -447,13 +517,15 @@ class Submissions:
 
 def check_expanded(sizes: Iterable[int], field: str) -> None:
     """Raise `PayloadTooLarge` if a request is too large once its shared values are copied into each task.
-    `sizes`: the bytes that apply to each task."""
+
+    `sizes` has the resulting bytes of each task.
+    """
     if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
         raise _too_large(field)
 
 
 def refuse_group(task: Task) -> None:
-    """Raise `InvalidTransition` for a group, because the action is about a single link."""
+    """Raise `InvalidTransition` if the task is a group. Actions that only make sense for a single link call this."""
     if task.listing:
         raise InvalidTransition("group.is_group", id=task.id, name=name_of(task))
 
@@ -485,13 +557,16 @@ def _check_group_edit(old: TaskSpec, new: TaskSpec) -> None:
 
 
 def _check_route(old: TaskSpec, new: TaskSpec) -> None:
-    """Refuse another proxy or further trusted hosts for a group whose listing has secrets: nobody can enter those again."""
+    """Raise `InvalidInput` if an edit gives another proxy or more trusted hosts to a group whose listing has secrets.
+
+    Such an edit requires the secrets to be entered again, which is impossible for those in a listing.
+    """
     if old.group and old.group.listing.has_secrets and not has_same_route(old, new):
         raise InvalidInput("group.fixed_route", field="options")
 
 
 def _valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:
-    """Return the part of an aria2 client's spelling that is still true after an edit."""
+    """Return what remains true, after an edit, of the folder and file name as an aria2 client has spelled them."""
     if (paths := old.client_paths) and new.dir != old.dir:
         return ClientPaths(root=paths.root)
     return msgspec.structs.replace(paths, out="") if paths and new.out != old.out else paths
@@ -502,7 +577,10 @@ def _too_large(field: str) -> PayloadTooLarge:
 
 
 def _within_budget(result: BatchResult) -> BatchResult:
-    """Leave out the explanations that don't fit into the response. The tasks are added, so each keeps its id or error code."""
+    """Return the result of a batch without the explanations that don't fit into the response.
+
+    The tasks have been added already, so every item keeps at least its id or its error code.
+    """
     budget = ResponseBudget(reserved=len(result.results) * SHORT_ITEM_BYTES)
 
     def shorten(item: BatchItem) -> BatchItem:
@@ -516,7 +594,10 @@ def _within_budget(result: BatchResult) -> BatchResult:
 
 
 def _request_hash(create: TaskCreate, key: str) -> int:
-    """Return a hash of the request. It includes the key, which isn't stored, so that it doesn't help to guess passwords."""
+    """Return a hash of the request, to recognize a repetition with the same Idempotency-Key.
+
+    The hash includes the key, which isn't stored, so that it doesn't help anybody to guess the request's passwords.
+    """
     request = msgspec.json.encode((key, create), order="deterministic")
     return int.from_bytes(hashlib.blake2b(request, digest_size=7).digest())
 
@@ -527,7 +608,7 @@ def _to_ms(when: datetime | None) -> int:
 
 
 def _ids(count: int) -> list[str]:
-    """Return new task ids. One call for many is much faster."""
+    """Return `count` random task ids. Generating many at once is much faster than one at a time."""
     digits = token_hex(8 * count)
     return [digits[start : start + 16] for start in range(0, len(digits), 16)]
 
@@ -542,7 +623,7 @@ def urls_of(request: TaskCreate | RelinkRequest) -> list[str]:
 
 
 def _merged(old: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge like RFC 7396: null removes a field."""
+    """Return `old` updated with `patch`, as in a JSON merge patch (RFC 7396): a null value removes its key."""
     merged = {**old, **patch}
     return {name: value for name, value in merged.items() if value is not None}
 

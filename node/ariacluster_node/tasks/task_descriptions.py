@@ -40,11 +40,11 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.attention_index import AttentionIndex
 
 ALMOST_DONE = 99.99
-"""The most percent that a group shows while files are missing."""
+"""The highest progress in percent that a group shows while any of its files is missing."""
 
 
 class TaskResources:
-    """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
+    """Converts tasks to API resources, using one snapshot of the nodes taken at `now` (ms since the epoch)."""
 
     def __init__(
         self,
@@ -68,6 +68,7 @@ class TaskResources:
         self._judge = Judge(state, self._candidates, now)
 
     def describe(self, task: Task) -> TaskResource:
+        """Return the task as an API resource, with its live progress, its copies and the reason for its status."""
         progress = self._node_status.last_progress(task)
         reason, fields = self._copies.describe(task)
         if task.spec.group:
@@ -92,7 +93,7 @@ class TaskResources:
             reason = task.sync_problem
         reason = reason or self._reason(task, progress)
         if task.state is TaskState.QUEUED and reason.startswith(SERVER_WAITS):
-            # For users, the task goes on waiting while a node tests the connection.
+            # While a node only tests whether the server is back, users see the task as still pending.
             fields |= {"status": TaskState.PENDING.value, "node_id": None, "node_name": None, "worker_id": None}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
@@ -134,7 +135,7 @@ class TaskResources:
         return not any(self._node_status.is_reachable(node) for node in senders if node)
 
     def _reason(self, task: Task, progress: Progress | None) -> str:
-        """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
+        """Return a message that says why the task waits or stalls, or that it seeds; else the reason stored in the task."""
         if task.state is TaskState.PENDING:
             if self._replica.standalone and not self._replica.runs_alone(task.id):
                 return "waiting.cluster"
@@ -156,7 +157,10 @@ def keeping_nodes(group: Task, folders: Folders) -> list[Member]:
 
 
 def spared_keepers(replica: Replica, task: Task, folders: Folders) -> list[str]:
-    """Return the names of the nodes that keep their files if this node deletes the task now; see `standalone`."""
+    """Return the names of the other nodes whose copies would survive if this node deleted the task now.
+
+    The list is empty unless this node has no leader, in which case it deletes only its own copy.
+    """
     if not (replica.standalone and task.id in replica.committed.tasks and task.copy_in(replica.folder)):
         return []
     return [folders[folder].node_for(task).name for folder in other_keepers(task, replica.folder, folders)]
@@ -178,21 +182,28 @@ def _sync_schedule(group: Task, now: int) -> SyncScheduleResource | None:
 
 
 def _download_progress(task: Task, group: GroupResource, progress: Progress | None) -> dict[str, Any]:
-    """Return the progress of a group. Its finished files count between two attempts, too."""
+    """Return the progress fields of the API resource for a group that is being downloaded.
+
+    The files that it has finished count between two attempts, too.
+    """
     done = (progress or task.checkpoint or Checkpoint(0)).completed
     total = max(done, task.size, progress.total if progress else 0)
     share = done / max(1, total)
-    if group.unsized_count:  # the known bytes would fill the bar long before the end
+    # Files are counted instead of bytes, because the known bytes would fill the progress bar long before the end.
+    if group.unsized_count:
         share = group.files_by_status.get("completed", 0) / max(1, group.file_count)
     return {"progress": min(ALMOST_DONE, round(100 * share, 2)), "completed_bytes": done, "total_bytes": total}
 
 
 def _delivery_progress(group: Task, transfers: list[TransferResource]) -> dict[str, Any]:
-    """Return the average progress of the receiving nodes. Blocked ones count only if there are no others."""
-    shown = [one for one in transfers if not one.reason] or transfers
-    done = sum(copy.completed_bytes for copy in shown) // len(shown) if shown else size_of(group)
+    """Return the progress fields of the API resource for a group that is being delivered: the average of the receiving nodes.
+
+    Transfers that are blocked count only if there are no others.
+    """
+    shown = [transfer for transfer in transfers if not transfer.reason] or transfers
+    done = sum(transfer.completed_bytes for transfer in shown) // len(shown) if shown else size_of(group)
     return {
         "progress": min(ALMOST_DONE, round(100 * done / max(1, size_of(group)), 2)),
         "completed_bytes": done,
-        "download_speed": sum(one.speed for one in shown) // max(1, len(shown)),
+        "download_speed": sum(transfer.speed for transfer in shown) // max(1, len(shown)),
     }
