@@ -3,8 +3,8 @@
 Entry point: `arrival_command.py`.
 
 Invariants:
-- The command comes from this node's configuration. Names reach it only through its environment.
+- The command comes from this node's configuration. The names of downloads reach it only through environment variables.
 - `DOWNLOAD_PATH` holds nothing but the task's files, so the command may move or delete it.
-- Arrivals follow from the state, and not from events, so a snapshot or a merge neither hides nor repeats one.
-- A run is on the disk before it starts. One that a crash interrupts is reported, and not repeated.
+- Arrivals are derived from the cluster state, not from events, so a snapshot or a merge neither hides nor repeats an arrival.
+- Each run of the command is recorded on the disk before it starts. A run that a crash interrupts is reported, and not repeated.
 """

@@ -1,4 +1,4 @@
-"""Notice arrivals, run the command for one at a time, and record its results in the history."""
+"""Notice when a task's files have arrived on this node, run the owner's command for them, and record its result."""
 
 import os
 from collections.abc import Iterable, Mapping
@@ -33,14 +33,24 @@ from ariacluster_node.tasks.listings import Listings
 
 log = structlog.get_logger()
 
-RETRY_INTERVAL_S, IDLE_INTERVAL_S = 1.0, 300.0
+RETRY_INTERVAL_S = 1.0
+"""Seconds between tries while work has to wait, for example for a leader or for the download folder."""
+
+IDLE_INTERVAL_S = 300.0
+"""Seconds that the loops sleep when there is nothing to do, unless a change wakes them."""
 
 _BEGUN = {"begun": ""}
-"""Stored with the files that are older than the setting, because there may be none."""
+"""A marker in the table of arrivals, which shows that the files from before `on_arrival` was set have been recorded.
+
+Without it, the table would stay empty if there were no such files.
+"""
 
 
 def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -> bool:
-    """Return whether a user's task is completed, and its files are in the folder to stay."""
+    """Return whether the task is completed, and its files are in the download folder `folder` and will stay there.
+
+    Downloads of the Hugging Face mirror never count.
+    """
     if task is None or task.state is not TaskState.COMPLETED or task.is_mirrored:
         return False
     stored = {copy.folder: copy for copy in task.copies if copy.state is CopyState.STORED}
@@ -54,14 +64,17 @@ def has_arrived(task: Task | None, folder: str, members: Mapping[str, Member]) -
 
 
 def _key_of(task: Task, result: Result) -> str:
-    """Return `Arrival.key`. A group keeps its manifest when a sync or a retry brings new files."""
+    """Return the `Arrival.key` that identifies this version of the task's files.
+
+    For a group, the key includes the attempt, because the manifest stays the same when a sync or a retry brings new files.
+    """
     return f"{result.manifest}/{result.attempt}" if task.listing else result.manifest
 
 
 def _top_path(task: Task, files: list[str]) -> str:
-    """Return the file or folder that has the task's name; empty if its files lie side by side in its `dir`.
+    """Return the path of the task's one top-level file or folder; empty if its `files` lie side by side in its `dir`.
 
-    The disk may have needed other names than the task has, so only the depth of that path is known.
+    The path is taken from `files` and not from the task's name, because the disk may have required other names.
     """
     common = os.path.commonprefix([f"{path}/" for path in files])  # noqa: RUF071 (a partial name is cut off below)
     parts = common.split("/")[:-1]
@@ -70,7 +83,7 @@ def _top_path(task: Task, files: list[str]) -> str:
 
 
 def _has_only(path: Path, file_count: int) -> bool:
-    """Return whether a file or folder with `file_count` files of a task has nothing else. Blocking."""
+    """Return whether `path` is a file, or a folder with no more than the task's `file_count` files. This call blocks."""
     if path.is_file():
         return True
     try:
@@ -81,7 +94,10 @@ def _has_only(path: Path, file_count: int) -> bool:
 
 
 class Arrivals:
-    """Runs across changes of the node's cluster, so that a merge doesn't interrupt the command."""
+    """Runs the owner's `on_arrival` command for each task whose files arrive on this node, one at a time.
+
+    This service keeps running when the node changes its cluster, so that a merge doesn't interrupt the command.
+    """
 
     def __init__(
         self, settings: Settings, replica: Replica, stored_files: StoredFiles, listings: Listings, clock: Clock
@@ -94,32 +110,40 @@ class Arrivals:
         self._queue = RunQueue(settings.data_folder / "arrivals.sqlite")
         self._list_file = settings.data_folder / "arrived-files"
         self._arrived: dict[str, str] = {}
+        """The arrivals that have been queued or need no command: the task's id for each `Arrival.key`."""
         self._due: dict[str, Task] = {}
-        """Whole tasks, because a client may remove one as soon as it is completed."""
+        """The tasks that have just arrived and are not queued yet, by id.
+
+        The whole task is kept, because a client may remove it from the state as soon as it is completed.
+        """
         self._must_scan = True
+        """Whether all tasks must be checked for arrivals, because single changes may have been missed."""
         self._changed, self._queued = WakeEvent(), WakeEvent()
         self._is_enabled = bool(settings.on_arrival)
         if self._is_enabled:
             replica.watch(self._on_applied)
 
     async def run(self) -> None:
-        """Run until cancelled, if there is a command."""
+        """Watch for arrivals and run the command until cancelled. If no command is set, delete the queue and return."""
         if self._is_enabled:
             self._arrived = await finish_in_thread(self._queue.arrived)
             await run_all(self._watch(), self._work())
-        else:  # a command that is set later must not run for the downloads until then
+        else:  # If a command is set later, it must not run for the downloads that have arrived in the meantime.
             await finish_in_thread(lambda: self._queue.path.unlink(missing_ok=True))
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        self._must_scan |= applied is None
         folder, members = self._stored_files.folder, self._replica.state.members
-        for before, after in applied.changes if applied else ():
-            if after and has_arrived(after, folder, members) and not has_arrived(before, folder, members):
-                self._due[after.id] = after
+        if applied is None:
+            self._must_scan = True
+        else:
+            for before, after in applied.changes:
+                if after and has_arrived(after, folder, members) and not has_arrived(before, folder, members):
+                    self._due[after.id] = after
         if self._due or self._must_scan:
             self._changed()
 
     async def _watch(self) -> None:
+        """Queue new arrivals until cancelled. The first time, record the files that are here already, which need no command."""
         self._must_scan = True
         while True:
             try:
@@ -128,7 +152,7 @@ class Arrivals:
                     await self._add(_BEGUN | {manifest: task for task, manifest in old}, [])
                 if self._replica.has_own_tasks:
                     await self._queue_arrivals()
-            except AriaClusterError:  # the download folder is away
+            except AriaClusterError:  # The download folder is unavailable, so everything is checked again later.
                 self._must_scan = True
             await self._changed.wait(until_next(RETRY_INTERVAL_S) if self._due or self._must_scan else IDLE_INTERVAL_S)
 
@@ -150,7 +174,7 @@ class Arrivals:
             if task.listing:
                 try:
                     arrivals.append(await self._describe_group(task, task.listing, key))
-                except AriaClusterError:  # a listing that no node can send now must not hold up other arrivals
+                except AriaClusterError:  # A listing that no node can send now must not hold up other arrivals.
                     if task.id in self._replica.state.tasks:
                         self._due[task.id] = task
                     continue
@@ -161,13 +185,20 @@ class Arrivals:
             await self._add(new, arrivals)
 
     async def _skip_old_group(self, group: Task, result: Result | None) -> None:
-        """Handle a group whose manifest is older than the setting: only a version that is complete now needs no run."""
+        """Handle a group that had files here before `on_arrival` was set.
+
+        If the group is complete now (`result`), this version is recorded without running the command. Any later version runs
+        it.
+        """
         if result:
             await self._add({_key_of(group, result): group.id}, [])
         await self._forget([group.id])
 
     def _is_new(self, task_id: str, manifest: str, manifests: Manifests) -> bool:
-        """Files that this node has downloaded alone get another manifest if the cluster has downloaded them, too."""
+        """Return whether the command has yet to run for the manifest's files, judging by the manifest's former id.
+
+        Files that this node has downloaded without a leader get another manifest id if the cluster has downloaded them, too.
+        """
         return not any(head.id == manifest and head.former_id in self._arrived for head in manifests.heads_of(task_id))
 
     async def _add(self, keys: dict[str, str], arrivals: list[Arrival]) -> None:
@@ -177,7 +208,7 @@ class Arrivals:
 
     async def _forget_removed(self, due: dict[str, Task]) -> None:
         removed = self._replica.committed.removed_ids
-        gone = [one async for one, task in in_turns(self._arrived.items()) if task in removed and task not in due]
+        gone = [key async for key, task in in_turns(self._arrived.items()) if task in removed and task not in due]
         await self._forget(gone)
 
     async def _forget(self, keys: list[str]) -> None:
@@ -193,7 +224,10 @@ class Arrivals:
         return Arrival(task.id, name_of(task), await finish_in_thread(_top_path, task, files), result.manifest, files)
 
     async def _describe_group(self, group: Task, listing: StoredListing, key: str) -> Arrival:
-        """Store the group's files page by page. The listing has their paths if a removal has already taken the manifest."""
+        """Return the `Arrival` of a group, and store the paths of its files in the queue, page by page.
+
+        If a removal of the task has already deleted the manifest, the paths are taken from the listing.
+        """
         tops: list[str] = []
         for index in range(len(listing.pages)):
             stored, faults, _ = await self._stored_files.look(group.id, numbers_of_page(index))
@@ -212,11 +246,13 @@ class Arrivals:
         return Arrival(group.id, name_of(group), _top_path(group, tops), key)
 
     async def _work(self) -> None:
+        """Run the command for one queued arrival after the other, until cancelled."""
         while True:
             is_recorded = await self._record_reports()
             run = await finish_in_thread(self._queue.next_run)
             if run and not await self._stored_files.is_away():
                 number, arrival = run
+                # This report is replaced when the command ends. It only remains if the node stops before that.
                 await self._store(number, self._report(arrival, "arrival.interrupted"))
                 await self._store(number, await self._run_command(arrival))
             else:
@@ -226,18 +262,21 @@ class Arrivals:
         await finish_in_thread(self._queue.set_report, number, report, self._clock.now())
 
     async def _record_reports(self) -> bool:
-        """Return whether the history has all reports now. It takes none without a leader."""
+        """Record the stored results of the command in the history, and return whether none is left. That needs a leader."""
         with suppress(AriaClusterError):
             while not self._replica.stale:
                 if (waiting := await finish_in_thread(self._queue.next_report)) is None:
                     return True
-                number, report, at = waiting
-                await self._replica.change(replace(report, age_ms=self._clock.now() - at))
-                await finish_in_thread(self._queue.remove, number)
+                await self._replica.change(replace(waiting.report, age_ms=self._clock.now() - waiting.at))
+                await finish_in_thread(self._queue.remove, waiting.number)
         return False
 
     async def _run_command(self, arrival: Arrival) -> RecordIncident:
-        """Run the command for the task's own file or folder. Otherwise run it for each file, and report the first failure."""
+        """Run the command for an arrival, and return the report for the history.
+
+        The command runs once if the task has a file or folder that holds nothing else. Otherwise it runs for each file, and
+        the first failure is reported.
+        """
         try:
             file_count = await finish_in_thread(self._write_list, self._queue.files_of(arrival))
             if not file_count:
@@ -274,7 +313,10 @@ class Arrivals:
         return replace(self._report(arrival, "arrival.succeeded", output), kind=Kind.TASK_COMMAND_SUCCEEDED)
 
     def _write_list(self, files: Iterable[str]) -> int:
-        """Write the list of files, which may be too long for a variable. Return their number, or 0 if one is gone."""
+        """Write the paths to the file that `DOWNLOAD_FILE_LIST` names, and return their number, or 0 if any file is gone.
+
+        The list may be too long for an environment variable.
+        """
         root = self._settings.download_folder
         file_count = 0
         with self._list_file.open("wb") as output:
@@ -287,7 +329,10 @@ class Arrivals:
         return file_count
 
     def _report(self, arrival: Arrival, code: str, output: str = "", **values: int) -> RecordIncident:
-        """Return a failure with as much of the output's end as fits. It has the name, because the task may be removed."""
+        """Build the history entry for a failed command, with the message `code` and as much of the end of `output` as fits.
+
+        The entry includes the task's name, because the task may be removed.
+        """
         detail = result = message(code, name=arrival.name[: MAX_NAME_CHARS // 2], **values)
         output = output[-MAX_DETAIL_CHARS:]
         while output and len(detail := message("arrival.output", result=result, output=output)) > MAX_DETAIL_CHARS:

@@ -12,10 +12,16 @@ from ariacluster_node.system.child_environment import child_environment
 MAX_OUTPUT_BYTES = 8192
 
 DRAIN_TIMEOUT_S = 1.0
-"""A program that has left the process group may keep the output open forever."""
+"""Seconds to wait for the rest of a command's output after it has ended.
+
+A program that has left the process group may keep the output open forever.
+"""
 
 _WRAPPER = 'exec 3<&0 </dev/null; (read _ <&3; kill -KILL 0) >/dev/null 2>&1 & exec /bin/sh -c "$0" 3<&-'
-"""Kills the process group when its input closes. Otherwise the command would have no time limit after a crash of the node."""
+"""A shell script that runs the command, and kills its whole process group when the node's end of its stdin closes.
+
+Otherwise the command would have no time limit after a crash of the node.
+"""
 
 _COLOR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
@@ -36,7 +42,11 @@ class _Process(asyncio.SubprocessProtocol):
 
 
 async def run_shell(command: str, variables: Mapping[str, str], timeout: float) -> tuple[int | None, str]:
-    """Return the exit status, None after `timeout` seconds, and the output as one printable line. Raises `OSError`."""
+    """Run a shell command with extra environment `variables`, and return its exit status and the end of its output.
+
+    The status is None if the command was killed after `timeout` seconds. The output is one printable line. Raises `OSError`
+    if the shell can't be started.
+    """
     # The address of a proxy may contain a password, and the output is public.
     inherited = {name: value for name, value in child_environment().items() if "_proxy" not in name.lower()}
     owner = {name: os.environ[name] for name in ("HOME", "USER", "LOGNAME") if name in os.environ}
@@ -45,7 +55,8 @@ async def run_shell(command: str, variables: Mapping[str, str], timeout: float) 
         *("/bin/sh", "-c", _WRAPPER, command),
         stderr=asyncio.subprocess.STDOUT,
         env={**inherited, **owner, **variables},
-        cwd="/",  # Python and others load code from the working folder, so it must not have downloads
+        # Python and other programs load code from the working folder, so that folder must not contain downloads.
+        cwd="/",
         start_new_session=True,
     )
     with closing(transport):
@@ -58,7 +69,9 @@ async def run_shell(command: str, variables: Mapping[str, str], timeout: float) 
             await _wait(process.closed, DRAIN_TIMEOUT_S)
     lines = (" ".join(line.split()) for line in _COLOR.sub("", process.output.decode(errors="replace")).splitlines())
     output = "".join(filter(str.isprintable, " | ".join(filter(None, lines))))
-    return 128 - status if status and status < 0 else status, output  # as shells report a signal
+    if status is not None and status < 0:  # A signal has ended the command. Shells report that as 128 + its number.
+        status = 128 - status
+    return status, output
 
 
 async def _wait(event: asyncio.Event, timeout: float) -> None:
