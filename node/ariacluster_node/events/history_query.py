@@ -17,10 +17,10 @@ from ariacluster_node.state.state_machine import ApplyResult
 Watcher = Callable[[Sequence[Entry]], None]
 
 UNLIMITED_AT_0 = ("speed_limit", "upload_limit", "origin_connections", "max_downloads")
-"""Settings for which 0 reads better as the word that the web app shows in the empty field."""
+"""The settings for which 0 means "no limit". The history shows that in words, as the web app does in the empty field."""
 
 WITH_DETAIL = {Kind.TASK_COMPLETED: "copy.delivered", Kind.NODE_STOPPED: "event.node_asleep"}
-"""Kinds that have another text if the entry has a detail."""
+"""The message codes that replace the usual text of these kinds of history entries if the entry has a detail."""
 
 
 class HistoryService:
@@ -34,7 +34,7 @@ class HistoryService:
 
     @property
     def newest(self) -> int:
-        """Number of the last entry; 0 if there is none."""
+        """The sequence number of the latest history entry; 0 if there is none."""
         return self._replica.state.history.seq
 
     def query(
@@ -46,8 +46,14 @@ class HistoryService:
         before: int | None = None,
         limit: int = DEFAULT_LIMIT,
     ) -> list[HistoryEntry]:
-        """Return entries, newest first, before number `before`. Filters: start of a task id, id or name of a node, kinds.
-        Raises `InvalidInput` for an unknown kind."""
+        """Return up to `limit` matching history entries, newest first. Raises `InvalidInput` for an unknown kind.
+
+        Args:
+            task: A task's id, or the start of one.
+            node: A node's id or name.
+            kinds: The kinds of entries to return; all if empty.
+            before: Only entries with a lower sequence number are returned.
+        """
         wanted = frozenset(map(parse_kind, kinds))
         found: list[HistoryEntry] = []
         exact_task = self._replica.state.tasks.get(task or "")
@@ -70,8 +76,10 @@ class HistoryService:
         return None if not 0 <= missing <= known else list(islice(history.entries, known - missing, None))
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
-        """Call `watcher` with new entries, each once and in order. Call the returned function to stop. After a snapshot, the
-        watcher gets the entries that it missed and that still exist."""
+        """Call `watcher` with new history entries, each once and in order. Return a function that stops the calls.
+
+        After a snapshot has replaced the state, the watcher gets the entries that it has missed, as far as they still exist.
+        """
         self._watchers.append(watcher)
         return lambda: self._watchers.remove(watcher)
 
@@ -87,17 +95,20 @@ class HistoryService:
         if applied is not None:
             entries: Sequence[Entry] = applied.events
         elif seq < self._last_seq:
-            entries = ()  # the node has moved to another cluster, whose old entries must not look new
+            entries = ()  # The node has moved to another cluster, whose old entries must not look new.
         elif (missed := self.since(self._last_seq)) is not None:
             entries = missed
         else:
             entries = tuple(self._replica.state.history.entries)
         self._last_seq = seq
-        for watcher in list(self._watchers) if entries else ():
+        if not entries:
+            return
+        for watcher in list(self._watchers):
             watcher(entries)
 
 
 def parse_kind(name: str, *, field: str = "kind") -> Kind:
+    """Return the kind of event with this name. Raises `InvalidInput` for the request's `field` if the name is unknown."""
     try:
         return Kind(api_kind(name))
     except ValueError:
@@ -123,7 +134,7 @@ def history_entry(entry: Entry) -> HistoryEntry:
 
 
 def event_message(entry: Entry) -> str:
-    """Return what happened as a message."""
+    """Return a translatable message that describes a history entry."""
     return message(
         (entry.detail and WITH_DETAIL.get(entry.kind)) or f"event.{entry.kind}",
         n=entry.count,
@@ -142,13 +153,19 @@ def _detail(entry: Entry) -> str | list[str]:
 
 
 def _labels(pattern: str, names: str) -> list[str]:
-    """Return the labels of the fields in `a, b`. Fields that only the node sets have none."""
+    """Return the message codes of the labels for comma-separated field `names`. `pattern` turns a name into its code.
+
+    Fields that only the node sets have no label, and are left out.
+    """
     unique = dict.fromkeys(names.replace("slow_mode_until", "slow_mode").split(", "))
     return [code for name in unique if (code := pattern.format(name)) in texts()]
 
 
 def _setting_changes(detail: str) -> list[str]:
-    """Return a message for each line `NAME=VALUE`. Other lines, and the entries of older versions, have only names."""
+    """Return a message for each setting that a history entry lists as changed.
+
+    A line of `detail` is `NAME=VALUE`, or has only names, as in the entries of older versions.
+    """
     changes: dict[str, str] = {}
     for line in detail.splitlines():
         names, has_value, value = line.partition("=")

@@ -1,8 +1,8 @@
 """Send events to webhooks, ntfy and e-mail addresses.
 
 The replicated state has the last event that each target got, so a new leader continues where the old one stopped. The leader
-claims events in the log right before it sends them, and releases them if the target doesn't accept them. So two leaders never
-send the same event, and one is only lost if the leader fails during the request itself.
+marks events as sent in the log right before it sends them, and takes that back if the target doesn't accept them. So two
+leaders never send the same event, and an event is only lost if the leader fails during the request itself.
 """
 
 from collections.abc import Sequence
@@ -27,18 +27,18 @@ from ariacluster_node.system.concurrency import WakeEvent
 log = structlog.get_logger()
 
 SCHEMES = ("http", "https", "json", "jsons", "form", "forms", "ntfy", "ntfys", "gotify", "gotifys", "mailto", "mailtos")
+"""The URL schemes that a notification target may have. Others would let anybody on the network use the node's programs."""
 FILE_OPTIONS = ("template", "pgp")
-"""Targets with other schemes or with these options are refused: they would let anybody on the network use files and programs
-of the node."""
+"""Apprise options that are refused in a target's URL, because they would let anybody on the network use the node's files."""
 
 MAX_LINES = 20
-"""Events that one message lists; it counts the others."""
+"""Maximum number of events that one notification lists. Further events are only counted."""
 
 PAUSE_S = 5.0
-"""Seconds between two messages. Events in between share one."""
+"""Minimum seconds between two notifications. The events in between are sent together."""
 
 MAX_RETRY_S = 900.0
-"""The time until the next attempt doubles up to this."""
+"""Maximum seconds between attempts to send a notification. The delay doubles after each failure."""
 
 
 def check_target(url: str) -> None:
@@ -50,7 +50,7 @@ def check_target(url: str) -> None:
 
 
 def redact_target(target: str, credentials: CredentialStore) -> str:
-    """Return an encrypted target as users see it: its server, and just enough to tell it from others on that server."""
+    """Return an encrypted notification URL as users see it: its server, and just enough to tell it from others there."""
     server = ""
     with suppress(InvalidInput, ValueError):
         url = urlsplit(credentials.decrypt_url(target))
@@ -63,7 +63,7 @@ def redact_target(target: str, credentials: CredentialStore) -> str:
 
 
 class Notifications:
-    """Runs on every node, and sends while the node is the leader."""
+    """Sends new history events to the notification targets. It runs on every node, but sends only on the leader."""
 
     def __init__(self, replica: Replica, credentials: CredentialStore, sender: NotificationSender) -> None:
         self._replica = replica
@@ -73,7 +73,7 @@ class Notifications:
         replica.watch(self._on_applied)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Send notifications for new events, and retry failed ones, until cancelled."""
         backoff = Backoff(PAUSE_S, MAX_RETRY_S)
         while True:
             await self._wake.wait(backoff.next_delay(), at_least=PAUSE_S)
@@ -116,18 +116,19 @@ class Notifications:
         return [entry for entry in newer if entry.kind in kinds][::-1]
 
     async def _send_events(self, send: SendMessage, target: str) -> bool:
+        """Send one target the events that it is missing, and return whether it has accepted them."""
         if not (entries := self._pending(target)):
             return True
         before, last = self._replica.state.notified[target], entries[-1].seq
         await self._replica.change(MarkNotified(target, before, last))
         if reason := await self._send(send, target, _describe(entries)):
             log.warning("notification failed", target=redact_target(target, self._credentials), reason=to_text(reason))
-            with suppress(Conflict):  # the target was removed meanwhile
+            with suppress(Conflict):  # A conflict means that the target was removed meanwhile.
                 await self._replica.change(MarkNotified(target, last, before))
         return not reason
 
     async def _send(self, send: SendMessage, target: str, text: str) -> str:
-        """Return why the target didn't get the text; empty if it did."""
+        """Send a text to one target. Return a message that says why that failed, or an empty string on success."""
         try:
             url = self._credentials.decrypt_url(target)
             check_target(url)

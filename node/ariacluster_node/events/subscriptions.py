@@ -1,4 +1,7 @@
-"""The live event stream: find changes of tasks, nodes and the history, and queue them as frames for each subscriber."""
+"""The live event stream: find changes of tasks, nodes and the history, and queue them for each subscriber.
+
+A "frame" is one message of the stream. A "tick" is the check for changes that runs once every `PERIOD` seconds.
+"""
 
 import asyncio
 import contextlib
@@ -31,46 +34,48 @@ from ariacluster_node.tasks.actions import TaskActions
 log = structlog.get_logger()
 
 MAX_UNREAD_BYTES = 1024 * 1024
-"""Limit for unread frames of a subscriber in bytes: some minutes of events. A slower subscriber is disconnected."""
+"""Maximum bytes of events that wait for one subscriber: some minutes' worth. A slower subscriber is disconnected."""
 
 NEW_TASKS_BYTES = MAX_UNREAD_BYTES // 2
-"""A frame takes newly watched tasks until it has this size. The others follow when the subscriber has read it."""
+"""The size in bytes at which no more newly watched tasks are added to a message. The rest follow once it has been read."""
 
 MAX_UNREAD_FRAMES = 4_096
 
 FRAMES_PER_BATCH = 256
-"""Missed events encoded at a time: about 2 ms."""
+"""Number of missed events that are encoded at a time for a subscriber that reconnects. That takes about 2 ms."""
 
 MAX_SUBSCRIPTIONS = 500
-"""Limit for subscribers of one node. Each can have a megabyte of unread frames."""
+"""Maximum number of subscribers of one node. Each can have a megabyte of unread events."""
 
 MIN_PAUSE_S = 0.05
-"""Seconds to collect changes of watched tasks for one frame."""
+"""Minimum seconds between two looks for changes, so that a burst of changes is sent as one message."""
 
 TASKS_PER_CHUNK = 100
-"""Tasks encoded before the event loop continues with other work: about 3 ms."""
+"""Number of tasks that are encoded before the event loop continues with other work. That takes about 3 ms."""
 
 REASON_TICKS = 5
-"""Ticks between checks why tasks are waiting: the reason can change although the task doesn't."""
+"""Unchanged tasks are described again once in this many periodic checks, because the reason why they wait can change."""
 
 VOLATILE_FIELDS = frozenset({"uptime", "last_seen"})
-"""Fields of a node that always change. They are sent with other changes, or alone every `PULSE_TICKS` ticks."""
+"""The fields of a node that change all the time. A change of only these is sent just once in `PULSE_TICKS` checks."""
 
 PULSE_TICKS = 10
+"""A node whose only changes are in `VOLATILE_FIELDS` is sent to subscribers once in this many periodic checks."""
 
 CATCH_UP_S = 2.0
-"""Seconds that a subscriber from another node waits until this node has the same events."""
+"""Seconds that a new subscription waits for this node to catch up, if the subscriber has seen newer events elsewhere."""
 
 STOPPING = "The node is stopping. Subscribe on another one."
 
 
 class EncodedFrame:
-    """An encoded frame, shared by all subscribers that get it. `seq`: number of the history entry, if it has one."""
+    """One message of the event stream as JSON, shared by all subscribers that get it."""
 
     def __init__(self, kind: str, json: bytes, seq: int | None = None) -> None:
         self.kind = kind
         self.json = json
         self.seq = seq
+        """The sequence number of the history entry in the message; None for other messages."""
 
     @cached_property
     def sse(self) -> bytes:
@@ -80,25 +85,30 @@ class EncodedFrame:
 
 
 def encode_frame(frame: Frame) -> EncodedFrame:
+    """Encode a message of the event stream as JSON."""
     kind = str(type(frame).__struct_config__.tag)
     return EncodedFrame(kind, msgspec.json.encode(frame), frame.entry.seq if isinstance(frame, History) else None)
 
 
 class Subscription:
-    """The frames for one subscriber. `new_tasks`: watched tasks that it hasn't received yet. `knows_nodes` and
-    `knows_summary`: whether it has received them in full, so that changes are enough."""
+    """One subscriber of the event stream: what it has asked for, and the messages that it has yet to read."""
 
     def __init__(self, topics: Iterable[str], *, watch: Iterable[str] = (), top: int = 0) -> None:
         self.topics = frozenset(topics)
         self.watched: frozenset[str] = frozenset()
         self.new_tasks: set[str] = set()
+        """The ids of the watched tasks that the subscriber hasn't received yet."""
         self.top = 0
-        self.knows_nodes = self.knows_summary = False
+        """How many of the fastest downloads the subscriber wants in each summary."""
+        self.knows_nodes = False
+        """Whether the subscriber has received the full list of nodes, so that sending changes is enough."""
+        self.knows_summary = False
+        """Whether the subscriber has received a summary, so that the next one is needed only after a change."""
         self.last_event = 0
-        """Number of the last event that it had when it subscribed."""
+        """The number of the last history entry that the subscriber had seen, if it was ahead of this node; else 0."""
         self.ended = False
         self.end_code = ""
-        """Why it ended: the code of the last frame."""
+        """The code that says why the subscription has ended, as sent in its last message."""
         self._replayed: Iterator[EncodedFrame] = iter(())
         self._frames: deque[EncodedFrame] = deque()
         self._size = 0
@@ -107,11 +117,11 @@ class Subscription:
 
     @property
     def is_behind(self) -> bool:
-        """Return whether the subscriber has too much unread to get a frame with new tasks."""
+        """Whether the subscriber has so much unread data that newly watched tasks must wait."""
         return self._size > NEW_TASKS_BYTES // 2
 
     def follow(self, watch: Iterable[str], top: int) -> None:
-        """Replace the watched tasks."""
+        """Replace the set of watched tasks, and the number of fastest downloads (`top`) that summaries include."""
         before, self.watched = self.watched, frozenset(watch)
         self.new_tasks = (self.new_tasks & self.watched) | (self.watched - before)
         if top != self.top:
@@ -133,15 +143,17 @@ class Subscription:
         self._changed.set()
 
     def end(self, code: str, reason: str) -> None:
-        """Send a last frame."""
+        """End the subscription with a last message that tells the subscriber why."""
         if not self.ended:
             self._frames.append(encode_frame(Bye(code=code, reason=reason)))
             self.ended, self.end_code = True, code
             self._changed.set()
 
     async def next(self, at_most: float) -> list[EncodedFrame]:
-        """Return new frames in order. Wait for them at most `at_most` seconds; empty if there are none. Raises `EOFError`
-        after the last frame."""
+        """Return the unread messages in order, waiting up to `at_most` seconds for one. The list is empty if none arrives.
+
+        Raises `EOFError` once the subscription has ended and its last message has been returned.
+        """
         if missed := list(islice(self._replayed, FRAMES_PER_BATCH)):
             return missed
         if not self._frames and not self.ended:
@@ -160,7 +172,7 @@ class Subscription:
 
 
 class WatchedTask(NamedTuple):
-    """A watched task as it was last sent."""
+    """A task that subscribers watch, in the version that was last sent to them."""
 
     task: Task
     progress: Progress | None
@@ -168,6 +180,8 @@ class WatchedTask(NamedTuple):
 
 
 class SentSummary(NamedTuple):
+    """The summary of the cluster that was last sent to subscribers, and its encoded form."""
+
     summary: Summary
     frame: EncodedFrame
 
@@ -192,10 +206,14 @@ class EventHub:
         self._history = history
         self._subscriptions: set[Subscription] = set()
         self._sent_tasks: dict[str, WatchedTask] = {}
-        self._missing: set[str] = set()  # watched tasks that don't exist
+        self._missing: set[str] = set()
+        """The ids of watched tasks that don't exist."""
         self._nodes: dict[str, NodeResource] = {}
+        """The nodes as they were last sent to subscribers, by id."""
         self._summaries: dict[int, SentSummary] = {}
-        self._stale: set[str] = set()  # watched tasks that may have changed
+        """The last summary for each number of fastest downloads (`Subscription.top`) that a subscriber wants."""
+        self._stale: set[str] = set()
+        """The ids of watched tasks that may have changed since they were last sent."""
         self._tick = 0
         self._closed = False
         self._newest = history.newest
@@ -205,14 +223,23 @@ class EventHub:
 
     @property
     def subscribers(self) -> int:
+        """The number of current subscriptions."""
         return len(self._subscriptions)
 
     @contextlib.asynccontextmanager
     async def subscribe(
         self, topics: Iterable[str], *, since: int | None, watch: Iterable[str], top: int
     ) -> AsyncIterator[Subscription]:
-        """Subscribe while the block runs. Raises `Overloaded` if there are too many subscribers, `NotReady` if this
-        node has no history yet: all of it would look new."""
+        """Subscribe to the event stream for the duration of the `async with` block.
+
+        Raises `Overloaded` if there are too many subscribers. Raises `NotReady` if this node has no history yet, because all
+        of it would look new when it arrives.
+
+        Args:
+            since: The number of the last history entry that the subscriber has seen. The later ones are sent first.
+            watch: The ids of the tasks whose changes to send.
+            top: How many of the fastest downloads each summary includes.
+        """
         if not self._replica.standalone and (not self._replica.ready or (since or 0) > self._history.newest):
             # This node is starting, another one was ahead of it, or the subscriber comes from another cluster.
             with contextlib.suppress(AriaClusterError):
@@ -224,7 +251,7 @@ class EventHub:
         subscription = Subscription(topics, watch=watch, top=top)
         missed = None if since is None else self._history.since(since)
         if since is not None and since > self._history.newest and self._replica.stale:
-            subscription.last_event, missed = since, []  # this node has yet to catch up with the subscriber
+            subscription.last_event, missed = since, []  # This node has yet to catch up with the subscriber.
         hello = Hello(
             node=NamedId(self._local_node.member.id, self._local_node.member.name),
             version=self._local_node.member.version,
@@ -253,7 +280,7 @@ class EventHub:
         self._end_all("not_ready", STOPPING)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Find changes and queue them for the subscribers, until cancelled."""
         due, failed = 0.0, False
         loop = asyncio.get_running_loop()
         while True:
@@ -270,7 +297,7 @@ class EventHub:
                 await self._send_changes(is_tick)
                 failed = False
             except Exception:
-                if not failed:  # log it once, not every second
+                if not failed:  # A lasting error is logged once, not every second.
                     log.exception("events not sent")
                 failed = True
             await self._wake.wait(max(0.0, due - loop.time()), at_least=MIN_PAUSE_S)
@@ -282,7 +309,10 @@ class EventHub:
         self._missing, self._stale = set(), set()
 
     async def _send_changes(self, is_tick: bool) -> None:
-        """Send what has changed. `is_tick`: once per `PERIOD`, check everything, not only what new subscribers need."""
+        """Send what has changed.
+
+        The periodic check (`is_tick`) looks at everything. In between, only new subscribers and changed tasks are served.
+        """
         if is_tick or any(not subscription.knows_nodes for subscription in self._subscribed_to("nodes")):
             self._send_nodes()
         if is_tick or any(not subscription.knows_summary for subscription in self._subscribed_to("summary")):
@@ -345,10 +375,13 @@ class EventHub:
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
         }
-        return [state.tasks[task_id] for task_id in heapq.nlargest(count, speeds, key=lambda one: (speeds[one], one))]
+        return [
+            state.tasks[task_id]
+            for task_id in heapq.nlargest(count, speeds, key=lambda task_id: (speeds[task_id], task_id))
+        ]
 
     async def _send_tasks(self, is_tick: bool) -> None:
-        """Send changed tasks. With many tasks, other work gets its turn in between."""
+        """Send each subscriber the changes of the tasks that it watches. With many tasks, the event loop runs in between."""
         watched: set[str] = set().union(*(subscription.watched for subscription in self._subscribed_to("tasks")))
         for forgotten in self._sent_tasks.keys() - watched:
             del self._sent_tasks[forgotten]
@@ -364,7 +397,7 @@ class EventHub:
         for subscription in self._subscribed_to("tasks"):
             if not subscription.watched:
                 continue
-            # Tasks that are watched since the start of this round follow in the next one.
+            # Tasks that a subscriber has begun to watch during this call are sent by the next call.
             fresh = frozenset(() if subscription.is_behind else subscription.new_tasks & watched)
             key = (subscription.watched - subscription.new_tasks, fresh)
             if key not in frames:
@@ -390,6 +423,7 @@ class EventHub:
         return is_moving or (may_change and self._tick % REASON_TICKS == 0)
 
     def _refresh_tasks(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:
+        """Describe these tasks again. Add their changed fields as JSON to `updates`, and the ids of removed tasks to `gone`."""
         tasks = []
         for task_id in ids:
             if (task := self._replica.state.tasks.get(task_id)) is not None:
@@ -410,7 +444,11 @@ class EventHub:
     def _task_frame(
         self, known: frozenset[str], fresh: frozenset[str], updates: dict[str, bytes], gone: set[str]
     ) -> tuple[EncodedFrame | None, set[str]]:
-        """Return a frame with the changes of `known` tasks and the `fresh` ones that fit, and the ids of the latter."""
+        """Build one message about tasks for a subscriber, and return it with the ids of the `fresh` tasks that it covers.
+
+        The message has the changes of the tasks that the subscriber already has (`known`), and as many newly watched
+        (`fresh`) tasks in full as fit. It is None if there is nothing to send.
+        """
         encoded_tasks = [data for task_id, data in updates.items() if task_id in known]
         size, sent = sum(map(len, encoded_tasks)), self._missing & fresh
         gone_ids = [*(gone & known), *sent]
@@ -447,12 +485,15 @@ class EventHub:
             self._end_all("not_ready", "This node has missed some events. Subscribe again.")
         self._newest = self._history.newest
         subscriptions = self._subscribed_to("history")
-        for entry in entries if subscriptions else ():
+        if not subscriptions:
+            return
+        for entry in entries:
             frame = _history_frame(entry)
             for subscription in subscriptions:
                 if entry.seq > subscription.last_event:
                     subscription.put(frame)
-                elif not self._replica.stale:  # only a new subscription checks that its number is from this cluster
+                elif not self._replica.stale:
+                    # The subscriber's last event may be from another cluster, which only a new subscription checks.
                     subscription.end("not_ready", "This node has reached its cluster. Subscribe again.")
 
     def _subscribed_to(self, topic: str) -> list[Subscription]:
@@ -476,6 +517,7 @@ def _changed_fields(before: msgspec.Struct, after: msgspec.Struct) -> dict[str, 
 
 
 def _node_change(before: NodeResource | None, after: NodeResource, pulse: bool) -> dict[str, Any]:
+    """Return the fields of a node to send to subscribers. Without `pulse`, changes of only `VOLATILE_FIELDS` don't count."""
     if before is None:
         return _json_fields(after)
     change = _changed_fields(before, after)

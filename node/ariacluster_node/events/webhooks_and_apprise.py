@@ -1,7 +1,7 @@
-"""Send messages to webhooks, and with Apprise to its own schemes. Both happen in a process that ends afterwards: Apprise
-blocks, and would never give its memory back.
+"""Send notifications from a child process: to plain webhooks, and through the Apprise library to all other services.
 
-The process writes one line of JSON when it is ready, and one for each request: the error, or an empty string.
+The process ends afterwards, because Apprise blocks, and would never give its memory back. It writes one line of JSON when it
+is ready, and one for each request: the error, or an empty string.
 """
 
 import asyncio
@@ -34,28 +34,31 @@ SendMessage = Callable[[str, str], Awaitable[None]]
 
 
 class NotificationSender(Protocol):
-    """Webhooks, push services and e-mail."""
+    """Sends text messages to webhooks, push services and e-mail addresses."""
 
     def open(self) -> AbstractAsyncContextManager[SendMessage]:
-        """Prepare everything, so that messages leave at once. Raises `Unavailable`."""
+        """Return a context manager that does the slow preparations, and provides the function that sends a message.
+
+        Messages then leave at once. Raises `Unavailable` if the preparations fail.
+        """
 
 
 TIMEOUT_S = 60.0
-"""For the start of the process, and for each message."""
+"""Seconds to wait for the child process to start, and for it to send each message."""
 
 WEBHOOK_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
-"""Seconds, including redirects."""
+"""The time limit for posting one message to a webhook, including redirects."""
 
 MAX_RESPONSE_BYTES = 1024 * 1024
-"""Limit of the headers and SMTP replies that Apprise reads for one message."""
+"""Maximum bytes of HTTP headers and SMTP replies that Apprise may read for one message."""
 
 TITLE = "Aria Cluster"
 
 ALLOW_LOCAL = "--allow-local"
 
 
-class AppriseSender:
-    """Implements `NotificationSender`. `allow_local`: targets may be services of this machine."""
+class AppriseSender(NotificationSender):
+    """Sends notifications through a child process. With `allow_local`, the targets may be services on this machine."""
 
     def __init__(self, *, allow_local: bool) -> None:
         self._command = [sys.executable, "-P", "-m", __name__, *([ALLOW_LOCAL] if allow_local else [])]
@@ -89,7 +92,8 @@ async def _read_result(process: asyncio.subprocess.Process) -> None:
         async with asyncio.timeout(TIMEOUT_S):
             error = json.loads(await process.stdout.readline())
     except (TimeoutError, ValueError):
-        await _end(process)  # a late result would be taken for that of the next message
+        # The process is ended, because a late result would be mistaken for that of the next message.
+        await _end(process)
         error = "notify.timeout"
     if error:
         raise Unavailable(error)
@@ -102,10 +106,15 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 
 class _LocalGuard:
-    """Keeps the messages, which are sent one by one, away from this machine. `has_refused`: it has stopped one."""
+    """Blocks the connections of the sending process to this machine, unless `allow_local` is set.
+
+    Messages must be sent one at a time, with a `reset` before each.
+    """
 
     def __init__(self, *, allow_local: bool) -> None:
-        self.has_refused = self._is_proxied = False
+        self.has_refused = False
+        """Whether a connection has been blocked since the last `reset`."""
+        self._is_proxied = False
         self._allow_local = allow_local
         sys.addaudithook(self._check_connection)
 
@@ -113,13 +122,16 @@ class _LocalGuard:
         self.has_refused = self._is_proxied = False
 
     def check_request(self, host: str, *, is_proxied: bool) -> None:
-        """Call this before each HTTP request. The node's proxy may run on this machine, and looks up names itself."""
+        """Raise `PermissionError` if an HTTP request would reach this machine through a proxy. Call this before each request.
+
+        The connection of such a request can't be checked: the proxy itself may run on this machine, and it looks up the name.
+        """
         self._is_proxied = is_proxied
         if is_proxied and (is_own_name(host) or is_local(host.rstrip("."))):
             self._refuse()
 
     def _check_connection(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """Check each connection, so that neither redirects nor DNS lead to this machine."""
+        """Check the address of each new connection (an audit hook), so that neither redirects nor DNS lead to this machine."""
         if event == "socket.connect" and not self._is_proxied and is_local(arguments[1][0]):
             self._refuse()
 
@@ -138,14 +150,15 @@ async def _post(url: str, text: str, local_guard: _LocalGuard) -> bool:
 
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
     tls = ssl.create_default_context()
-    tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())  # as Apprise does
+    # Apprise trusts the same certificates.
+    tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())
     target = URL(quote(url, safe=string.punctuation), encoded=True).with_host(URL(url).raw_host or "")
     headers = {OUTGOING: "1"}
-    if "@" in target.raw_authority:  # aiohttp would accept only Latin-1
+    if "@" in target.raw_authority:  # The login is encoded here, because aiohttp would accept only Latin-1.
         login = unquote_to_bytes(f"{target.raw_user or ''}:{target.raw_password or ''}")
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
     async with (
-        # `trust_env` is for the proxies: `child_environment` has no `.netrc`.
+        # `trust_env` makes aiohttp use the proxy variables. It can't leak a `.netrc`, because `child_environment` has none.
         aiohttp.ClientSession(
             trust_env=True, auto_decompress=False, requote_redirect_url=False, middlewares=[check]
         ) as session,
@@ -155,8 +168,11 @@ async def _post(url: str, text: str, local_guard: _LocalGuard) -> bool:
 
 
 class _AppriseGuard:
-    """Marks the requests of Apprise as `OUTGOING`, and keeps it from reading the bodies of responses, or more than
-    `bytes_left` of the rest. Apprise has no options for that, so its libraries are patched."""
+    """Patches the libraries that Apprise uses, to restrict its requests. Apprise has no options for that.
+
+    Each HTTP request is checked by `local_guard`, and gets the header `OUTGOING`. The bodies of responses are not read, and
+    of everything else at most `bytes_left` bytes.
+    """
 
     def __init__(self, local_guard: _LocalGuard) -> None:
         from requests.adapters import HTTPAdapter
@@ -190,13 +206,14 @@ class _AppriseGuard:
 
 
 def _serve(*, allow_local: bool) -> None:
+    """Run the child process: send each message that arrives on stdin, and write its result to stdout."""
     import apprise
 
     def deliver(url: str, text: str) -> bool:
         if url.startswith(("http://", "https://")):
             return asyncio.run(_post(url, text, local_guard))
         targets = apprise.Apprise()
-        if not targets.add([url]):  # in a list, or Apprise would split it at commas
+        if not targets.add([url]):  # The URL is passed in a list, because Apprise would split a string at its commas.
             raise ValueError
         return bool(targets.notify(text, title=TITLE, body_format=apprise.NotifyFormat.TEXT))
 
@@ -214,8 +231,8 @@ def _serve(*, allow_local: bool) -> None:
 
     local_guard = _LocalGuard(allow_local=allow_local)
     apprise_guard = _AppriseGuard(local_guard)
-    logging.disable()  # Apprise logs parts of URLs
-    apprise.Apprise("json://localhost")  # loads the plugins, which takes most of the time
+    logging.disable()  # Apprise would log parts of the secret URLs.
+    apprise.Apprise("json://localhost")  # This loads Apprise's plugins, which takes most of the time.
     os.write(1, b'""\n')
     for line in sys.stdin:
         os.write(1, json.dumps(send(*json.loads(line))).encode() + b"\n")
