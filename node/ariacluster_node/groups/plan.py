@@ -197,7 +197,7 @@ class Plan:
     login: str = ""
     """A new login (`user:password`) for the link of an existing group; empty to keep the old one."""
     is_suspect: bool = False
-    """Whether a stranger may have chosen the existing group's proxy: no owner has added it, and the cluster is locked now."""
+    """Whether the cluster is locked now, and a stranger may have added or edited the existing group, and chosen its proxy."""
     replaces: bool = False
     """Whether files that have changed at the source are downloaded again."""
     local_servers: tuple[str, ...] = ()
