@@ -8,9 +8,8 @@ import secrets
 import shlex
 from datetime import UTC, datetime
 
-from ariacluster.protocol.cluster_resources import InvitationResource
-
 from ariacluster.node_settings import Settings
+from ariacluster.protocol.cluster_resources import InvitationResource
 from ariacluster_node.cluster.join_proofs import join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Invite
