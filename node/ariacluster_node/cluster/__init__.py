@@ -1,13 +1,15 @@
 """Form the cluster and keep it together: discovery, joining, liveness, voters, merges and the shared clock.
 
-Entry point: `bootstrap.py` finds the cluster at the start, and `membership.py` takes over from there.
+Entry point: `bootstrap.py` finds the cluster when the node starts, and `membership.py` keeps track of it from then on.
 `join_requests.py` admits other nodes, and `manual_join.py` carries out `ariacluster join`.
 
 Invariants:
-- A node that has lost its log never returns with the same ID, because it could vote twice.
-- A node of a locked cluster learns members and successors only from a pinned member, or with an invitation or the join secret.
-- An announcement or report never replaces the address of a member; only the log or the member's certificate does.
+- A node that has lost its Raft log never returns with the same id, because it could vote twice in one election.
+- A node of a locked cluster trusts only a pinned member (a node whose certificate is in the member list), or a node that
+  proves an invitation or the join secret. Nobody else can tell it the members, or lead it into another cluster.
+- Anybody can announce a node, so an announcement never replaces the address of a member. The address changes only through the
+  log, or when the member's certificate answers at a new one.
 - The leader changes one voter at a time.
-- Deadlines use the cluster's time (`clock.py`), which continues from the last agreed time until most nodes have another one.
-  A starting node proposes nothing before it knows that time.
+- Deadlines use the cluster's time (`clock.py`), so one machine with a wrong clock doesn't move them. A starting node proposes
+  nothing before it knows that time.
 """

@@ -1,4 +1,4 @@
-"""Find the cluster of this node: the one it belongs to, one that admits it, or a new one."""
+"""Find this node's cluster when it starts: rejoin the saved one, join one on the LAN, or create a new one."""
 
 import asyncio
 import secrets
@@ -25,10 +25,13 @@ from ariacluster_node.system.concurrency import race
 log = structlog.get_logger()
 
 LISTEN_S = 2.0
-"""Seconds a new node listens before it decides. Up to 50 % are added at random, so that two nodes don't create two clusters."""
+"""Seconds that a new node listens for other nodes before it joins or creates a cluster.
+
+Up to 50 % are added at random, so that two nodes that start together don't create two clusters.
+"""
 
 RETRY_DELAY_S = 0.5
-"""Seconds between attempts to join the given nodes."""
+"""Seconds between attempts to join the nodes of `--join`."""
 
 POLL_INTERVAL_S = 0.2
 """Seconds between checks of the nodes on the LAN."""
@@ -38,11 +41,14 @@ PATIENCE_S = 4.0
 """Seconds until a new node warns that it is waiting. Nodes that start together wait for each other for a moment."""
 
 LEADERLESS_S = 10.0
-"""Seconds that a new node waits for a cluster without a majority. Then it creates its own, and can join that one later."""
+"""Seconds that a new node waits for a cluster that has no majority.
+
+After that, it creates a cluster of its own. The two clusters can be merged later.
+"""
 
 
 class Bootstrap:
-    """Joins or creates a cluster. `before_first_cluster` is awaited just before a new node becomes a member."""
+    """Joins or creates a cluster when the node starts, and sends all of this node's requests to join."""
 
     def __init__(
         self,
@@ -60,7 +66,9 @@ class Bootstrap:
         self._clock = clock
         self._settings = settings
         self._before_first_cluster = before_first_cluster
+        """Awaited just before a new node becomes a member for the first time."""
         self.invited_by = settings.join_codes
+        """The API addresses of `--join`, each with its invitation code; the code is empty if none was given."""
         self.waiting_for = ""
         """A message about what keeps this node from joining a cluster; empty if nothing does."""
         self._logged: dict[str, str] = {}
@@ -72,8 +80,10 @@ class Bootstrap:
         self._has_first_cluster = asyncio.Event()
 
     async def run(self) -> Membership:
-        """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running,
-        or if its invitation is refused."""
+        """Return this node's membership, after joining or creating a cluster if it has none. That may take indefinitely.
+
+        Raises `StartFailed` if a copy of this node is running, or if its invitation is refused.
+        """
         if (known := self._local_node.membership) is not None:
             await self._reject_copies(known)
             log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
@@ -87,7 +97,7 @@ class Bootstrap:
         return membership
 
     def adopt(self, membership: Membership) -> bool:
-        """End the search with this cluster, which has admitted the node. Return False if the search is already over."""
+        """End the search for a first cluster with `membership`. Return False if this node already has a cluster."""
         if self._first_cluster or self._local_node.membership:
             return False
         self._first_cluster = membership
@@ -109,10 +119,15 @@ class Bootstrap:
         disconnected: bool = False,
         companions: tuple[Member, ...] = (),
     ) -> JoinResponse:
-        """Ask a node to admit this one, with an invitation `code` or else the join secret. `pinned`: only if this node knows
-        its certificate. `disconnected`, `companions`: see `JoinRequest`.
+        """Ask the node at `api_address` to admit this node, and return its answer.
 
-        Logs and raises the refusal. It is `Forbidden` if either node lacks the credential that the other one requires.
+        A refusal is logged and raised. It is `Forbidden` if either node lacks the credential that the other requires.
+
+        Args:
+            code: An invitation code. Without one, the join secret of the settings is used where that is safe.
+            pinned: Ask only if the node there has the certificate of a member.
+            disconnected: This node has lost contact with its cluster, and asks only for that cluster or its successor.
+            companions: Other members that move along, and are admitted with the same invitation.
         """
         try:
             return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
@@ -128,8 +143,10 @@ class Bootstrap:
     async def _exchange_proofs(
         self, api_address: str, code: str, pinned: bool, disconnected: bool, companions: tuple[Member, ...]
     ) -> JoinResponse:
+        """Send the join request with this node's proof of the code or secret, and check the proof in the answer."""
         local_node = self._local_node
-        # Strangers can steer an open cluster, so its member uses the secret only to leave it while it is alone and empty.
+        # Strangers can control an open cluster, and must not bring its tasks into a locked one with this node's secret. So a
+        # member of an open cluster uses the secret only to leave it, and only while it is alone and has no tasks.
         may_use_secret = local_node.access.lock is not None or (local_node.leaving and local_node.is_unused)
         key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
         locked = bool(self._settings.password or (local_node.membership and local_node.access.lock))
@@ -157,7 +174,10 @@ class Bootstrap:
         return response
 
     def create_membership(self, lock: Lock | None = None, *, recovered_from: str = "") -> Membership:
-        """Create a cluster with this node only. `recovered_from`: id of the cluster that it replaces."""
+        """Return the membership of a new cluster that has only this node. Nothing is saved yet.
+
+        For a recovery, `recovered_from` is the id of the cluster that the new one replaces.
+        """
         me = self._local_node.member
         return Membership(
             cluster_id=secrets.token_hex(8),
@@ -172,6 +192,7 @@ class Bootstrap:
         )
 
     async def _try_join(self, api_address: str, code: str = "") -> Membership | None:
+        """Ask one node to admit this node. Return None if it refuses, but raise `ConfigError` if it rejects the invitation."""
         try:
             membership = (await self.request_join(api_address, code=code)).membership
         except AriaClusterError as error:
@@ -182,6 +203,7 @@ class Bootstrap:
         return membership
 
     async def _join_invited(self) -> Membership:
+        """Ask the nodes of `--join` again and again, until one admits this node."""
         while True:
             for api_address, code in self.invited_by.items():
                 if membership := await self._try_join(api_address, code):
@@ -189,6 +211,7 @@ class Bootstrap:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _join_or_create(self) -> Membership:
+        """Listen for other nodes, and then join their cluster, wait for another node to create one, or create one."""
         if not self._settings.mdns:
             return await self._create_cluster()
         await asyncio.sleep(LISTEN_S + secrets.randbelow(1000) / 1000 * LISTEN_S / 2)
@@ -217,14 +240,13 @@ class Bootstrap:
                     for node in members:
                         if membership := await self._try_join(node.api_address):
                             return membership
-                    since = self._leaderless_since
-                    if (
-                        since is not None
-                        and self._clock.monotonic() - since >= LEADERLESS_S
-                        and not self._settings.only_joins
-                    ):
+                    if self._has_waited_too_long_for_leader() and not self._settings.only_joins:
                         return await self._create_cluster()
             await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _has_waited_too_long_for_leader(self) -> bool:
+        since = self._leaderless_since
+        return since is not None and self._clock.monotonic() - since >= LEADERLESS_S
 
     async def _create_cluster(self) -> Membership:
         password = self._settings.password
@@ -233,8 +255,10 @@ class Bootstrap:
         return membership
 
     async def _reject_copies(self, known: Membership) -> None:
-        """Raise an error if a copy of this node is running: together they would vote twice. Look for it at this node's last
-        address and where other nodes have seen it."""
+        """Raise `StartFailed` if a node with a copy of this data folder is running: together, the two would vote twice.
+
+        The copy is looked for at this node's last address, and wherever other nodes have seen this node's id.
+        """
         me = self._local_node.member
         await self._discovered.exchange_nodes(
             api_address for api_address in known.api_addresses.values() if api_address != me.api_address
@@ -260,7 +284,10 @@ class Bootstrap:
         return message("join.waiting", node=node, reason=reason)
 
     def _report_wait(self, cause: str, reason: str) -> None:
-        """Set `waiting_for` to `reason`. Warn only once for each `cause`, however many nodes give it."""
+        """Record `reason` as the message of why this node has no cluster yet, and log a warning after `PATIENCE_S`.
+
+        There is only one warning for each `cause`, however many nodes refuse this node with it.
+        """
         if self._local_node.membership is not None:
             return
         now = self._clock.monotonic()

@@ -1,4 +1,4 @@
-"""The cluster's time. Deadlines are stored as times, so a machine with a wrong clock would delay the tasks of all others."""
+"""Keep one time for the whole cluster, so that a machine with a wrong clock doesn't delay the tasks of all others."""
 
 from collections.abc import Collection
 
@@ -8,29 +8,39 @@ from ariacluster_node.state.handlers.cluster_handlers import MAX_SKEW_MS
 from ariacluster_node.system.clock import MachineClock
 
 CONFIRMATION_S = 3.0
-"""Seconds for which most clocks must show another time: a report may be from before its node's clock was set."""
+"""Seconds for which most clocks must differ from the cluster's time before that time is changed.
+
+The delay is needed because a node's report may have been sent before its clock was set.
+"""
 
 
 class ClusterClock:
-    """Implements `Clock`: the time that the nodes last agreed on, plus the time that has passed since. Setting a
-    machine's clock changes nothing until most nodes have the new time.
+    """The cluster's `Clock`: the time that the nodes last agreed on, plus the time that has passed since.
 
-    Every clock is kept as its offset (ms) from this machine's boot time, which stays the same while nobody sets that clock.
+    Setting one machine's clock changes nothing until most nodes have the new time.
+
+    Every clock is kept as its offset (ms) from this machine's `boot_time`. The offset stays the same while nobody sets that
+    clock.
     """
 
     def __init__(self, machine: MachineClock) -> None:
         self._machine = machine
-        self._clocks: dict[str, int] = {}  # of the other nodes' machines
-        self._agreed_times: dict[str, int] = {}  # what the other nodes take for the cluster's time
+        self._clocks: dict[str, int] = {}
+        """The offset of each other machine's system clock, by node id."""
+        self._agreed_times: dict[str, int] = {}
+        """The offset of what each other node takes for the cluster's time, by node id."""
         self._offset = self._own_offset()
         self._outvoted_since: float | None = None
+        """Since when most clocks have differed from the cluster's time (monotonic seconds); None while they don't."""
         self.is_agreed = False
-        """Until then, `now` continues from the machine's time at the start."""
+        """Whether this node knows the cluster's time. Until it does, `now` continues from the machine's time at the start."""
 
     def now(self) -> int:
+        """Return the cluster's time, in ms since the epoch."""
         return self._machine.boot_time() + self._offset
 
     def monotonic(self) -> float:
+        """Return this machine's monotonic clock, in seconds."""
         return self._machine.monotonic()
 
     def machine_now(self) -> int:
@@ -39,11 +49,15 @@ class ClusterClock:
 
     @property
     def is_confirmed(self) -> bool:
-        """Return whether this machine's clock was compared with others, and all of them are right."""
+        """Whether this node has compared its clock with other nodes' clocks, and all agree with the cluster's time."""
         return self.is_agreed and bool(self._clocks) and not self.wrong_clocks("")
 
     def compare(self, node: str, time: int, agreed_time: int = 0) -> None:
-        """Note what another node's clock shows now, and its `now` if it `is_agreed`. Both in ms."""
+        """Record the times in another node's report, in ms since the epoch.
+
+        `time` is that machine's system clock. `agreed_time` is what the node takes for the cluster's time, or 0 if it doesn't
+        know that yet.
+        """
         boot_time = self._machine.boot_time()
         self._clocks[node] = time - boot_time
         if agreed_time:
@@ -52,8 +66,13 @@ class ClusterClock:
             self._agreed_times.pop(node, None)
 
     def correct(self, members: Collection[str], leader: str | None) -> None:
-        """Adopt the time that most `members` have, which include this node. If there is none, stay with a time that was agreed
-        before, preferably the leader's. If there is none either, the leader's clock decides."""
+        """Set the cluster's time from the recorded clocks of `members`, which include this node.
+
+        The first of these that exists is used:
+        1. The time that a majority of the members' clocks show.
+        2. A time that was agreed before: the leader's, this node's own, or the earliest of the other nodes'.
+        3. The leader's clock, once all members have reported theirs.
+        """
         self._clocks = {node: offset for node, offset in self._clocks.items() if node in members}
         self._agreed_times = {node: offset for node, offset in self._agreed_times.items() if node in members}
         own = self._own_offset()
@@ -82,7 +101,10 @@ class ClusterClock:
         self.is_agreed = True
 
     def wrong_clocks(self, me: str) -> dict[str, int]:
-        """Return by how many ms the clocks of nodes are ahead of the cluster's time, for those that are wrong."""
+        """Return the nodes whose clock is wrong, by id, with the ms by which it is ahead of the cluster's time.
+
+        A clock that is behind has a negative number. `me` is the id under which this node is listed.
+        """
         clocks = self._clocks | {me: self._own_offset()} if self._clocks and self.is_agreed else {}
         return {node: error for node, offset in clocks.items() if abs(error := offset - self._offset) > MAX_SKEW_MS}
 

@@ -21,17 +21,17 @@ MAX_TRIAL_DOWNLOADS = 10
 
 
 class Join(NamedTuple):
-    """Request to join, trying these nodes in order."""
+    """The decision to join a cluster, by asking these of its nodes in order."""
 
     nodes: tuple[NodeInfo, ...]
 
 
 class CreateCluster(NamedTuple):
-    """Create a new cluster."""
+    """The decision to create a new cluster."""
 
 
 class Wait(NamedTuple):
-    """Wait until the node `for_node` has created the cluster."""
+    """The decision to wait until the node with the name `for_node` has created the cluster."""
 
     for_node: str
 
@@ -39,23 +39,24 @@ class Wait(NamedTuple):
 def decide(own_id: str, cluster_name: str, nodes: Iterable[NodeInfo]) -> Join | CreateCluster | Wait:
     """Decide what a node without a cluster does after its discovery period."""
     named = sorted(
-        (n for n in nodes if n.cluster_name == cluster_name and n.node_id != own_id), key=lambda n: n.node_id
+        (node for node in nodes if node.cluster_name == cluster_name and node.node_id != own_id),
+        key=lambda node: node.node_id,
     )
-    if clustered := tuple(n for n in named if n.cluster_id):
+    if clustered := tuple(node for node in named if node.cluster_id):
         first = min(clustered, key=_rank).cluster_id
-        return Join(tuple(n for n in clustered if n.cluster_id == first))
-    creators = [n for n in named if not n.invited]
+        return Join(tuple(node for node in clustered if node.cluster_id == first))
+    creators = [node for node in named if not node.invited]
     if creators and creators[0].node_id < own_id:
         return Wait(creators[0].node_name)
     return CreateCluster()
 
 
 def joins_by_itself(state: ClusterState, is_locked: bool) -> bool:
-    """Return whether a node that is alone in this cluster may move without its owner.
+    """Return whether a node that is alone in this cluster may join another cluster without being told to.
 
-    Anybody can announce a cluster, so the node must have nothing that a stranger could use or spoil.
+    Anybody can announce a cluster, so the node must have nothing that a stranger could use or damage.
     """
-    if is_locked:  # it moves only to a cluster with its join secret
+    if is_locked:  # A locked node moves only to a cluster that knows its join secret, so its settings are safe.
         return not state.tasks
     if len(state.tasks) > MAX_TRIAL_DOWNLOADS or state.settings != ClusterSettings():
         return False
@@ -85,7 +86,7 @@ def unite_by_themselves(own: NodeInfo, other: NodeInfo) -> bool:
 
 
 def best_informed(nodes: Iterable[NodeInfo]) -> NodeInfo:
-    """Return the node that describes its cluster best. Reports that others pass on about it lack the cluster's size."""
+    """Return the node whose description says most about their cluster. Second-hand reports lack the number of members."""
     return max(nodes, key=lambda node: node.members)
 
 
@@ -107,47 +108,59 @@ def join_command(node: NodeInfo) -> str:
 def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
     """Return the cluster of the same name that a single-node cluster dissolves into, or None if it stays.
 
-    The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one
-    of two single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
+    The winner is the first by `_rank`. All nodes that see the same announcements reach the same result, so exactly one of two
+    single-node clusters moves. A cluster that is not `single_node` stays until its owner moves it.
     """
     if not own.single_node or own.temporary:
         return None
-    # A temporary node would stop with the only vote, or in the middle of the move.
-    lasting = [n for n in nodes if n.cluster_name == own.cluster_name and not n.temporary]
-    others = [n for n in lasting if n.cluster_id not in ("", own.cluster_id)]
+    # Never join a temporary node: it could stop while it has the only vote, or in the middle of the move.
+    lasting = [node for node in nodes if node.cluster_name == own.cluster_name and not node.temporary]
+    others = [node for node in lasting if node.cluster_id not in ("", own.cluster_id)]
     first = min((*others, own), key=_rank).cluster_id
     return None if first == own.cluster_id else Join(_nodes_of(others, first))
 
 
 def recovered_cluster(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
-    """Return the cluster that claims to have been recovered from this one, if any. Believe only a pinned member."""
-    successors = [n for n in nodes if n.recovered_from == own.cluster_id and n.cluster_id not in ("", own.cluster_id)]
+    """Return the nodes of the cluster that claims to have been recovered from the cluster of `own`, if there is one.
+
+    Anybody can claim that, so the caller must get it confirmed by a member whose certificate it knows.
+    """
+    successors = [
+        node for node in nodes if node.recovered_from == own.cluster_id and node.cluster_id not in ("", own.cluster_id)
+    ]
     return Join(_nodes_of(successors, min(successors, key=_rank).cluster_id)) if successors else None
 
 
 def other_clusters(own: NodeInfo, nodes: Iterable[NodeInfo]) -> list[tuple[NodeInfo, ...]]:
-    """Return the nodes of each other cluster with the same name, the first by `_rank` first.
+    """Return the nodes of each other cluster with the same name, in the order of `_rank`.
 
-    Clusters recovered from this one, and the one that this was recovered from, are left out: they merge without a user.
+    Clusters that were recovered from ours, and the cluster that ours was recovered from, are left out: they merge without a
+    user.
     """
     announced = list(nodes)
     related_clusters = {
         "",
         own.cluster_id,
         own.recovered_from,
-        *(n.cluster_id for n in announced if n.recovered_from == own.cluster_id),
+        *(node.cluster_id for node in announced if node.recovered_from == own.cluster_id),
     }
-    named = [n for n in announced if n.cluster_name == own.cluster_name and n.cluster_id not in related_clusters]
-    clusters = {n.cluster_id: _nodes_of(named, n.cluster_id) for n in sorted(named, key=_rank)}
+    named = [
+        node for node in announced if node.cluster_name == own.cluster_name and node.cluster_id not in related_clusters
+    ]
+    clusters = {node.cluster_id: _nodes_of(named, node.cluster_id) for node in sorted(named, key=_rank)}
     return list(clusters.values())
 
 
 def _nodes_of(nodes: Iterable[NodeInfo], cluster_id: str) -> tuple[NodeInfo, ...]:
-    return tuple(sorted((n for n in nodes if n.cluster_id == cluster_id), key=lambda n: n.node_id))
+    return tuple(sorted((node for node in nodes if node.cluster_id == cluster_id), key=lambda node: node.node_id))
 
 
 def _rank(node: NodeInfo) -> tuple[bool, int, int, int, str]:
-    """Sort clusters: first those that must stay, then by more members, more downloads, greater age, and smaller id."""
+    """Return the sort key that decides which of two clusters stays when they merge: the one that sorts first.
+
+    Clusters that can't move by themselves come first, then those with more members, more downloads, greater age, and a
+    smaller id.
+    """
     downloads = 0 if node.single_node else node.downloads_log2  # a few trials don't make a cluster the larger one
     created_at = 0 if node.recovered_from else node.created_at  # a recovered cluster continues an older one
     return node.single_node, -node.members, -downloads, created_at, node.cluster_id

@@ -1,4 +1,4 @@
-"""The files in the node's data folder: its identity, cluster, home networks, permitted links, and state of a merge.
+"""Read and write the node's own files: identity, membership, home networks, permitted links, and the state of a merge.
 
 `membership.json` names the current cluster. Logs and pending imports of other clusters are leftovers and are removed.
 """
@@ -27,7 +27,10 @@ _FORMAT = 5
 """Version of the data folder's format."""
 
 _LOG_FILES = "log-" + "[0-9]" * 12
-"""The segments of a log. A snapshot is no substitute for them, because it does not contain this node's vote."""
+"""Glob pattern for the segment files of a Raft log.
+
+Only these count as a log. A snapshot is no substitute, because it does not contain this node's vote.
+"""
 
 
 class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,10 +44,12 @@ class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Permission(NamedTuple):
-    """A task may use these `servers` (`host:port`) on this machine while its request has the digest `request`."""
+    """The owner's permission for one task to download from servers on this machine, which is otherwise forbidden."""
 
     request: str
+    """The digest of the task's request. The permission ends if the request is changed."""
     servers: tuple[str, ...]
+    """The local servers (`host:port`) that the task may use."""
 
 
 class _Versioned(msgspec.Struct, frozen=True):
@@ -90,14 +95,17 @@ Saved = TypeVar("Saved", bound=msgspec.Struct)
 
 
 class DataFolder:
-    """Call `lock` first: only one node may use the folder. Every failure is a `StartFailed` that says what to do."""
+    """The folder in which a node keeps its identity, its membership and its Raft log.
+
+    Call `lock` first, because only one node may use the folder. Failures raise `StartFailed` with advice for the user.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
         self._lock: int | None = None
 
     async def lock(self) -> None:
-        """Make the folder (0700 if it is new) and take it for this process until `unlock` or the process ends.
+        """Create the folder if necessary (mode 0700), and reserve it for this process until `unlock` or the end of the process.
 
         Raises `ConfigError` for the folder of an older version, which stays as it is.
         """
@@ -119,20 +127,20 @@ class DataFolder:
         return saved.membership if saved else None
 
     async def save_membership(self, membership: Membership) -> None:
-        """Remember the cluster; on the disk when this returns."""
+        """Save this node's membership. It is on the disk when this returns."""
         await asyncio.to_thread(self._save, "membership.json", _SavedMembership(membership=membership))
 
     async def permissions(self) -> dict[str, Permission]:
-        """Return the permissions for the owner's links to this machine, by task id."""
+        """Return, by task id, which servers on this machine the owner has allowed each task to download from."""
         saved = await asyncio.to_thread(self._load, "owner-links.json", _SavedPermissions)
         return saved.tasks if saved else {}
 
     async def save_permissions(self, tasks: dict[str, Permission]) -> None:
-        """Replace the permissions; on the disk when this returns."""
+        """Replace all saved permissions. They are on the disk when this returns."""
         await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
 
     async def save_owner_token(self, token: str) -> None:
-        """Let everybody who can read this folder act as the node's owner. Raises `OSError`."""
+        """Write the owner's token to a file, so that everybody who can read this folder is the owner. Raises `OSError`."""
         await asyncio.to_thread(self._write, self.path / TOKEN_FILE, token.encode())
 
     async def home_networks(self) -> list[str]:
@@ -144,11 +152,14 @@ class DataFolder:
         return saved.networks if saved else []
 
     async def save_home_networks(self, names: list[str]) -> None:
-        """Replace the home networks; on the disk when this returns."""
+        """Replace the saved names of a laptop's home networks. They are on the disk when this returns."""
         await asyncio.to_thread(self._save, "home-networks.json", _SavedHomes(networks=names))
 
     async def known_addresses(self, secret_name: str) -> dict[str, str]:
-        """Return the addresses that have logged in with that secret; see `GuessLimit`. A damaged file names none."""
+        """Return the client addresses that have logged in with this secret before; see `GuessLimit`.
+
+        The result is empty if the file is missing or damaged.
+        """
         try:
             saved = await asyncio.to_thread(self._load, f"known-addresses-{secret_name}.json", _SavedAddresses)
         except StartFailed:
@@ -156,7 +167,7 @@ class DataFolder:
         return saved.addresses if saved else {}
 
     async def save_known_addresses(self, secret_name: str, addresses: dict[str, str]) -> None:
-        """Replace these addresses; on the disk when this returns."""
+        """Replace the saved client addresses that have logged in with this secret. They are on the disk when this returns."""
         await asyncio.to_thread(self._save, f"known-addresses-{secret_name}.json", _SavedAddresses(addresses=addresses))
 
     async def record_log(self, cluster_id: str) -> None:
@@ -188,7 +199,7 @@ class DataFolder:
         await asyncio.to_thread(self._drop_pending_import, None)
 
     async def tidy(self, cluster_id: str) -> None:
-        """Remove the logs of the clusters that this node has left for `cluster_id`, and the imports and changes for others."""
+        """Delete the Raft logs, pending imports and local changes of all clusters but `cluster_id`."""
         await asyncio.to_thread(self._tidy, cluster_id)
 
     def _acquire_lock(self) -> None:
@@ -285,13 +296,15 @@ class DataFolder:
                 shutil.rmtree(folder, ignore_errors=True)
         self._drop_pending_import(cluster_id)
         for path in self.path.glob("local-changes-*"):
-            if not path.name.startswith(
-                self.local_changes_path(cluster_id).name
-            ):  # SQLite keeps a second file beside it
+            # Compare only the start of the name, because SQLite keeps a second file beside the database.
+            if not path.name.startswith(self.local_changes_path(cluster_id).name):
                 path.unlink(missing_ok=True)
 
     def _pending_import_path(self, target: str) -> Path:
-        """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""
+        """Return the file with the state that is to be imported into the cluster `target`.
+
+        Each cluster has its own, so that an import for the next cluster does not replace the import for the current one.
+        """
         return self.path / f"pending-import-{target}"
 
     def _drop_pending_import(self, keep: str | None) -> None:

@@ -1,7 +1,8 @@
-"""The nodes on this LAN, found with multicast or reported by other nodes.
+"""Keep the list of the nodes on this LAN, which are found with multicast or reported by other nodes.
 
-Multicast loses packets, and some networks block it. So nodes also exchange the nodes they know over their APIs: one contact is
-enough to find all others. Anybody can send either, so they are hints; see `member_addresses.py`.
+Multicast loses packets, and some networks block it. So nodes also exchange the nodes they know over their APIs: one contact
+is enough to find all others. Anybody can forge an announcement or a report, so both are only hints; see
+`member_addresses.py`.
 """
 
 import asyncio
@@ -23,16 +24,19 @@ EXPIRE_S = 15.0
 """Seconds until a reported node is forgotten unless it is reported again."""
 
 MAX_NODES = 1000
-"""Limit for reported nodes. A LAN has fewer."""
+"""Limit for the remembered nodes that others have reported. A real LAN has fewer."""
 
 MAX_CONCURRENT = 8
-"""Nodes that are contacted at a time."""
+"""Limit for the exchanges with other nodes that run at the same time."""
 
 MAX_HOSTS = 512
-"""Announced IP addresses that are kept for each member: more than a home network has, so a flood pushes none out."""
+"""Limit for the announced IP addresses that are kept for each member.
+
+It is more than a home network has, so a flood of false announcements can't push the true address out.
+"""
 
 MAX_REPORTED_ADDRESSES = 16
-"""Reported addresses of one node that are worth trying. A stranger can report any number."""
+"""Limit for the reported addresses of one node that are tried. A stranger can report any number."""
 
 
 class Discovery(Protocol):
@@ -59,62 +63,71 @@ class Discovery(Protocol):
 
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
-        """`host:port` of nodes that announce the id of this node: somebody copied its data folder."""
+        """The API addresses (`host:port`) of other nodes that announce this node's id, because its data folder was copied."""
 
     async def stop(self) -> None:
         """Withdraw the announcement. Idempotent."""
 
 
 class _Sighting(NamedTuple):
-    """A node's description, and when it arrived (monotonic, s)."""
+    """A node's description, and when it arrived (monotonic seconds)."""
 
     node: NodeInfo
     at: float
 
 
 class DiscoveredNodes:
-    """Known nodes from `discovery` (None: no multicast) and from exchanges. `announcement` returns this node's description."""
+    """The other nodes that this node has heard of, through mDNS or in exchanges with other nodes."""
 
     def __init__(
         self, discovery: Discovery | None, peer_client: PeerClient, clock: Clock, announcement: Callable[[], NodeInfo]
     ) -> None:
         self._discovery = discovery
+        """The mDNS service; None if multicast is switched off."""
         self._peer_client = peer_client
         self._clock = clock
         self._announcement = announcement
+        """Returns this node's description of itself."""
         self._last_announcement: tuple[NodeInfo, bool] | None = None
         self._reported: dict[tuple[str, str], _Sighting] = {}
-        self._own_reports: dict[str, _Sighting] = {}  # sent by the nodes themselves
-        self._announced: dict[str, _Sighting] = {}  # announcements, and when each was first seen
-        self._refused_at: dict[str, float] = {}  # by API address
+        """The descriptions that arrived in exchanges, by node id and API address; the newest is last."""
+        self._own_reports: dict[str, _Sighting] = {}
+        """The descriptions that nodes have sent about themselves in exchanges, by node id."""
+        self._announced: dict[str, _Sighting] = {}
+        """The current mDNS announcements, by node id, each with the time when it was first seen."""
+        self._refused_at: dict[str, float] = {}
+        """When a join last failed for lack of credentials, by the other node's API address."""
         self._answers: dict[str, _Sighting] = {}
-        """By member: how it has described itself when this node asked it."""
+        """How each member described itself when this node last asked it directly, by node id."""
         self._hosts: dict[str, dict[str, float]] = {}
-        """By member: the IP addresses that were announced for it, and when; the oldest first."""
+        """For each member's id: the IP addresses that were announced for it, with the time; the oldest is first."""
         self.member_addresses: Callable[[], Mapping[str, str]] = dict
-        """Returns the last known API address of each other member, by id."""
+        """Returns the last known API address of each other member, by id.
+
+        `LocalNode` sets this later, because it needs this object for its own construction.
+        """
         if discovery is not None:
             discovery.watch_addresses(self._note_host)
         self.only: Container[str] | None = None
-        """API addresses of the only nodes that a private node considers and talks to; None for all."""
+        """On a laptop away from home: the API addresses of the only nodes that it lists and talks to. Otherwise None."""
 
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
-        """Addresses where others announce this node's id."""
+        """The API addresses of other nodes that announce this node's id. Empty on a laptop away from home."""
         return self._discovery.duplicate_ids if self._discovery is not None and self.only is None else ()
 
     def nodes(self) -> list[NodeInfo]:
-        """Return the other nodes, sorted by id; see `only`."""
+        """Return the other nodes, sorted by id. A laptop away from home lists only the nodes in `only`."""
         return self.all_nodes(self._is_considered)
 
     def joinable_nodes(self) -> list[NodeInfo]:
-        """Return `nodes` without those that have recently refused this node's credentials, or lacked their own."""
+        """Return the other nodes, except those where a join has recently failed because either side lacked a credential."""
         since = self._clock.monotonic() - EXPIRE_S
         self._refused_at = {address: at for address, at in self._refused_at.items() if at > since}
         return [node for node in self.nodes() if node.api_address not in self._refused_at]
 
     def note_refusal(self, api_address: str) -> None:
-        """Leave that node out of `joinable_nodes` for a while."""
+        """Leave the node at this address out of `joinable_nodes` for `EXPIRE_S` seconds."""
         if len(self._refused_at) < MAX_NODES:
             self._refused_at[api_address] = self._clock.monotonic()
 
@@ -122,11 +135,17 @@ class DiscoveredNodes:
         return self.only is None or api_address in self.only
 
     def all_nodes(self, is_at: Callable[[str], bool] = lambda _: True) -> list[NodeInfo]:
-        """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
-        network failure, multicast can be outdated for a minute. `is_at` selects the API addresses beforehand, so that
-        the last announcement of a laptop that has become private doesn't hide its new address.
+        """Return the best description of each other node, sorted by id, also on a laptop away from home.
 
-        A member that has answered at its known address is described by that answer, whatever others say about it."""
+        A later source in this list replaces an earlier one:
+        1. A report that arrived in an exchange.
+        2. The node's mDNS announcement.
+        3. The node's own report, if it is newer. After a network failure, multicast can be outdated for a minute.
+        4. The answer of a member at its known address.
+
+        `is_at` selects descriptions by API address before they are compared. So the last announcement of a laptop that has
+        left home doesn't hide its new address.
+        """
         since = self._clock.monotonic() - EXPIRE_S
         self._reported = {key: report for key, report in self._reported.items() if report.at > since}
         self._own_reports = {node: report for node, report in self._own_reports.items() if report.at > since}
@@ -146,22 +165,24 @@ class DiscoveredNodes:
         return [known[node] for node in sorted(known)]
 
     def _read_announcements(self) -> dict[str, _Sighting]:
+        """Return the current mDNS announcements by node id. An unchanged announcement keeps the time when it was first seen."""
         now, before = self._clock.monotonic(), self._announced
         entries = self._discovery.nodes() if self._discovery is not None else []
-        self._announced = {
-            node.node_id: known if (known := before.get(node.node_id)) and known.node == node else _Sighting(node, now)
-            for node in entries
-        }
+        self._announced = {}
+        for node in entries:
+            known = before.get(node.node_id)
+            is_unchanged = known is not None and known.node == node
+            self._announced[node.node_id] = before[node.node_id] if is_unchanged else _Sighting(node, now)
         return self._announced
 
     def addresses_of(self, node: str) -> list[str]:
-        """Return the API addresses that were last reported for `node`, which can be this one."""
+        """Return the API addresses that others have recently reported for the id `node`, which may be this node's own id."""
         since = self._clock.monotonic() - EXPIRE_S
         reports = [report for report, at in self._reported.values() if report.node_id == node and at > since]
         return [report.api_address for report in reports[-MAX_REPORTED_ADDRESSES:]]
 
     def hints_for(self, member: str) -> list[str]:
-        """Return the API addresses at which a member is said to be, in whatever cluster."""
+        """Return the unverified API addresses that were announced or reported for a member's id, in whatever cluster."""
         announced = self._read_announcements().get(member)
         hints = [announced.node.api_address] if announced else []
         hints += self.addresses_of(member)
@@ -172,6 +193,7 @@ class DiscoveredNodes:
         return hints
 
     def _note_host(self, node: str, host: str) -> None:
+        """Remember that the IP address `host` was announced for the id `node`, if that is a member."""
         if node in self.member_addresses():
             hosts = self._hosts.setdefault(node, {})
             hosts.pop(host, None)
@@ -191,30 +213,32 @@ class DiscoveredNodes:
         return member
 
     def query(self) -> None:
-        """Query the LAN."""
+        """Ask all nodes on the LAN to announce themselves again. Does nothing if multicast is switched off."""
         if self._discovery is not None:
             self._discovery.query()
 
     async def announce(self) -> None:
-        """Update the announcement if this node's description has changed, or whether it is private."""
+        """Update this node's mDNS announcement if its description has changed, or if it has left home or come back."""
         own, private = self._announcement(), self.only is not None
         if self._discovery is not None and (own, private) != self._last_announcement:
             self._last_announcement = own, private
             await self._discovery.update(own)
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
-        """Store a node's description, sent by `itself` or by another node."""
-        self._read_announcements()  # gives new announcements their time first, so that this report counts as newer
+        """Store the description of a node. `itself` says that the described node has sent it, and not a third one."""
+        self._read_announcements()  # This gives new announcements their time first, so that the report counts as newer.
         key = (report.node_id, report.api_address)
         if key in self._reported or len(self._reported) < MAX_NODES:
-            self._reported.pop(key, None)  # last in order: the latest address of a node counts
+            self._reported.pop(key, None)  # Move the entry to the end, because the last address of a node wins.
             self._reported[key] = _Sighting(report, self._clock.monotonic())
             if itself:
                 self._own_reports[report.node_id] = self._reported[key]
 
     async def exchange_nodes(self, api_addresses: Iterable[str], *, pinned: bool = False) -> list[NodeInfo]:
-        """Exchange known nodes with the nodes at these addresses (`host:port`). Return those that answer.
-        `pinned`: they must have a member's certificate."""
+        """Exchange known nodes with the nodes at these addresses (`host:port`), and return the nodes that have answered.
+
+        With `pinned`, only nodes that have the certificate of a member are asked.
+        """
         slots = asyncio.Semaphore(MAX_CONCURRENT)
 
         async def exchange_with(api_address: str) -> NodeInfo | None:

@@ -1,8 +1,11 @@
-"""Keep a laptop private while it is away from home: it then serves only its own machine and its members.
+"""Keep a laptop private while it is away from home: it then serves only its own machine and the members of its cluster.
 
-A network is home if the laptop was on it when it entered its first cluster, if a member that is at home on it has answered
-with its pinned certificate, or if the owner says so. Any other network is foreign from the first moment, so strangers
-never get a head start.
+A network counts as home in three cases:
+- The laptop was on it when it entered its first cluster.
+- A member that is at home on that network has answered there with its certificate.
+- The owner says so.
+
+Any other network is foreign from the first moment, so strangers never get a head start.
 """
 
 import asyncio
@@ -26,26 +29,32 @@ from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
 log = structlog.get_logger()
 
 POLL_INTERVAL_S = 1.0
-"""Seconds between looks at the networks. Requests and announcements don't wait for this; they look themselves."""
+"""Seconds between background checks of the attached networks. Requests and announcements also check them first."""
 
 MAX_AGE_MS = 100
-"""Time for which a look at the networks is reused. No machine gets into another network that fast."""
+"""Milliseconds for which the list of attached networks is cached. No machine changes its network that fast."""
 
 ROUTER_LOOKS = 20
-"""Looks, `MAX_AGE_MS` apart, in which a new node waits for the router's MAC address. The kernel asks once a second."""
+"""How often a new node reads its networks, `MAX_AGE_MS` apart, while it waits for the router's MAC address.
+
+The MAC address identifies the network, and the kernel asks for it once a second.
+"""
 
 SEARCH_INTERVAL_S = 2.0
 """Seconds between a private node's searches for members."""
 
 MAX_CANDIDATES = 64
-"""Addresses that one search asks, those of known members first. Strangers can announce any number."""
+"""Limit for the addresses that one search for members asks. Strangers can announce any number.
+
+The known addresses of members are asked first.
+"""
 
 MAX_HOMES = 32
-"""Networks that are remembered; the oldest is forgotten first."""
+"""Limit for the remembered home networks. The oldest is forgotten first."""
 
 
 class HomeNetworks:
-    """Decides whether this node is private. `read_networks` may block; None for a node that never becomes private."""
+    """Decides whether this node is private: a laptop away from its home networks, which serves no strangers."""
 
     def __init__(
         self,
@@ -64,19 +73,28 @@ class HomeNetworks:
         self._data_folder = data_folder
         self._clock = clock
         self._read_networks = read_networks
+        """Returns the networks that this machine is attached to, and may block. None for a node that never becomes private."""
         self._networks: list[AttachedNetwork] = []
         self._read_at: int | None = None
-        self._homes: list[str] | None = None  # None until they are loaded or recorded
-        self._home_for_now: set[str] = set()  # names that other networks may have, too
-        self._members: set[str] = set()  # API addresses
+        self._homes: list[str] | None = None
+        """The saved names of the home networks; None until they are loaded or recorded."""
+        self._home_for_now: set[str] = set()
+        """Names that count as home until the machine changes networks. These may be names that foreign networks have, too."""
+        self._members: set[str] = set()
+        """The API addresses at which members have answered in the current networks."""
         self._is_new = False
-        self._forgotten: set[str] = set()  # so that another laptop doesn't make them home again
+        """Whether this node entered its first cluster without a recognizable network, and so still lacks its first home."""
+        self._forgotten: set[str] = set()
+        """Networks that the owner has declared foreign. A member that is at home there doesn't make them home again."""
         self._lock = asyncio.Lock()
         self._wake = WakeEvent()
         self.private = False
-        """The result of the last `is_private`, at most a second old."""
+        """Whether this node was private at the last check, which is at most a second ago."""
         self.on_private: list[Callable[[], None]] = []
-        """Called when this node becomes private."""
+        """Callbacks for the moment when this node becomes private.
+
+        The HTTP servers add theirs when they start, which is after this object was created.
+        """
 
     async def is_private(self) -> bool:
         """Return whether this node is private on the networks that it is attached to now."""
@@ -86,24 +104,29 @@ class HomeNetworks:
         async with self._lock:
             if self._homes is None:
                 self._homes = await self._data_folder.home_networks()
-            # Unlike the monotonic clock, this one goes on while the machine sleeps.
+            # Don't use the monotonic clock: it stops while the machine sleeps, and a laptop often wakes up in another network.
             now = self._clock.now()
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
                 self._follow(await asyncio.to_thread(self._read_networks))
                 self._read_at = now
             self._is_new = self._is_new and local_node.is_unused
-            if self._is_new:  # it has started before its Wi-Fi, and still has neither tasks nor members
+            if (
+                self._is_new
+            ):  # The node started before its Wi-Fi was up and is still unused, so this is its first network.
                 await self._remember_first()
                 self._decide()
         return self.private
 
     @property
     def has_network(self) -> bool:
-        """Whether the last `is_private` found a network."""
+        """Whether the machine was attached to any network at the last check."""
         return bool(self._networks)
 
     async def record_first(self) -> None:
-        """Make the present networks the only homes. A node of any kind does this, because it may become a laptop later."""
+        """Record the current networks as home, when this node enters its first cluster.
+
+        Every kind of node does this, because a machine may be recognized as a laptop only later.
+        """
         if self._read_networks is None:
             return
         for _ in range(ROUTER_LOOKS):
@@ -118,14 +141,18 @@ class HomeNetworks:
         self._is_new = not any(network.is_distinct and network.has_router for network in self._networks)
 
     async def set_home(self, is_home: bool) -> None:
-        """Make the present networks home, or forget them. Raises `Conflict` if there are none, or if it makes no difference."""
+        """Mark the current networks as home, or as foreign if `is_home` is false.
+
+        Raises `Conflict` if there is no network, or if this node never becomes private.
+        """
         await self.is_private()
         if self._read_at is None:
             raise Conflict("home.never_private")
         if not self._networks:
             raise Conflict("home.no_network")
         async with self._lock:
-            self._is_new, self._forgotten = False, set() if is_home else {one.name for one in self._networks}
+            self._is_new = False
+            self._forgotten = set() if is_home else {network.name for network in self._networks}
             await self._remember(self._networks, is_home=is_home)
             self._decide()
 
@@ -140,6 +167,7 @@ class HomeNetworks:
             await asyncio.sleep(until_next(POLL_INTERVAL_S))
 
     def _follow(self, networks: list[AttachedNetwork]) -> None:
+        """Take over a new list of attached networks, and decide again whether this node is private."""
         changed = [network.name for network in networks] != [network.name for network in self._networks]
         self._networks = networks
         if changed:
@@ -150,6 +178,7 @@ class HomeNetworks:
             self._wake()
 
     async def _remember(self, networks: Collection[AttachedNetwork], *, is_home: bool = True) -> None:
+        """Add these networks to the homes, or remove them if `is_home` is false, and save the homes."""
         names = {network.name for network in networks}
         self._home_for_now = self._home_for_now | names if is_home else set()
         added = [network.name for network in networks if network.is_distinct and is_home]
@@ -163,6 +192,7 @@ class HomeNetworks:
             log.warning("home networks not saved", reason=error.detail)
 
     def _decide(self) -> None:
+        """Update `private`. The node is at home only if it has a network, and all its networks are homes."""
         names = {network.name for network in self._networks}
         private = not names or not names <= {*(self._homes or ()), *self._home_for_now}
         if private != self.private:
@@ -184,12 +214,17 @@ class HomeNetworks:
             await self._wake.wait(until_next(SEARCH_INTERVAL_S))
 
     async def _search(self, beacon: "_Beacon") -> None:
+        """Look once for members in the current networks. A network becomes home if a member there is at home."""
         me, membership, networks = self._local_node.member, self._local_node.membership, self._networks
         assert membership is not None
         known = {node: address for node, address in membership.api_addresses.items() if node != me.id}
         if not known or not networks:
             return
-        laptops = [one for one in self._replica.state.members.values() if one.id != me.id and one.machine == "laptop"]
+        laptops = [
+            member
+            for member in self._replica.state.members.values()
+            if member.id != me.id and member.machine == "laptop"
+        ]
         self._discovered.query()
         announced = [
             node.api_address
@@ -213,7 +248,7 @@ class HomeNetworks:
         await self._discovered.exchange_nodes(members)
 
     async def _ask(self, api_address: str) -> str:
-        """Return `home` or `away` for a member, and an empty string for anybody else."""
+        """Ask the node at this address where it is. Return `home` or `away` if it is a member, else an empty string."""
         try:
             return "away" if await self._peer_client.is_private(api_address) else "home"
         except AriaClusterError:
@@ -221,15 +256,18 @@ class HomeNetworks:
 
 
 class _Beacon:
-    """Lets private laptops find each other although neither announces itself. Each broadcasts an empty UDP datagram from
-    the port number of its API to that of the others, which tells a stranger nothing about it."""
+    """Lets private laptops find each other, although they send no mDNS announcements.
+
+    Each laptop broadcasts an empty UDP datagram from the port number of its API to that of the others. That tells a stranger
+    nothing about the laptop.
+    """
 
     def __init__(self, port: int) -> None:
         self._port = port
         self._socket: socket.socket | None = None
 
     def exchange(self, networks: Iterable[AttachedNetwork], ports: Collection[int]) -> list[str]:
-        """Call the laptops with these ports. Return the API addresses of those that have called since the last time."""
+        """Broadcast to these ports, and return the API addresses of the laptops that have broadcast since the last call."""
         own = [address for network in networks for address in network.addresses if address.version == 4]
         calling = []
         with contextlib.suppress(OSError):  # the port is in use, the network is gone, or there are no more datagrams

@@ -18,18 +18,19 @@ def join_key(secret: str) -> bytes:
 
 
 class Channel(NamedTuple):
-    """The certificates (DER) of the joining node and of the member that it asks."""
+    """The two ends of a join request: the certificates (DER) of the joining node and of the member that it asks."""
 
     joiner: bytes
     member: bytes
 
     def transcript(self, step: Step) -> bytes:
+        """Return the bytes that a proof or signature covers: the step of the exchange, and both certificates."""
         return f"ariacluster join {step} {self.joiner.hex()} {self.member.hex()}".encode()
 
     def prove(self, step: Step, key: bytes) -> bytes:
-        """Return the proof of a `join_key`; empty if that is empty."""
+        """Return an HMAC that proves knowledge of `key` (see `join_key`) between these two nodes; empty if the key is empty."""
         return hmac.digest(key, self.transcript(step), "sha256") if key else b""
 
     def proven_key(self, step: Step, proof: bytes, keys: Iterable[bytes]) -> bytes:
-        """Return the key with which the proof was made; empty if it is none of these."""
+        """Return the key among `keys` with which `proof` was made; empty if there is none."""
         return next((key for key in keys if hmac.compare_digest(self.prove(step, key), proof)), b"")

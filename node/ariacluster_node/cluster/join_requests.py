@@ -16,11 +16,11 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
 ADMISSION_TIMEOUT_S = 1.5
-"""Time for the majority to confirm an admission: longer than an election, shorter than the other node waits."""
+"""Seconds for the majority to confirm an admission: longer than an election, and shorter than the joining node waits."""
 
 
 class JoinRequests:
-    """Admits nodes. `join_secret`: from this node's settings; empty if it has none."""
+    """Decides whether a node may join this node's cluster, and makes it a member."""
 
     def __init__(
         self, local_node: LocalNode, replica: Replica, discovered: DiscoveredNodes, clock: Clock, join_secret: str
@@ -30,23 +30,26 @@ class JoinRequests:
         self._discovered = discovered
         self._clock = clock
         self._secret_key = join_key(join_secret)
+        """The key of the join secret in this node's settings; empty if there is no secret."""
 
     async def answer(self, request: JoinRequest) -> JoinResponse:
-        """Return what a node needs to connect as a learner, once it is a member.
+        """Admit the asking node, and return what it needs to connect: the cluster's key, members and addresses.
 
-        An open cluster admits every node that asks for it by name, but only with a majority: otherwise that node would give
-        up its own cluster and get nothing for it. A member that asks for the current list needs no majority.
+        An open cluster admits every node that asks for it by name, but only with a majority. Otherwise that node would give
+        up its own cluster and get nothing for it. A member that only asks for the current member list needs no majority.
 
-        Raises `Forbidden` if the node lacks a valid credential, `Conflict` if it can't join, and `Unavailable` if not now.
+        Raises `Forbidden` if the node lacks a valid credential, `Conflict` if it can't join, and `Unavailable` if it should
+        try again later.
         """
         node, me = request.member, self._local_node.member
         channel = Channel(node.certificate, me.certificate)
         if not is_signed_by(node.id, node.certificate, channel.transcript("request"), request.signature):
             raise Forbidden("join.bad_certificate", field="signature")
-        if not (self._is_member(node) and request.from_cluster == self._membership.cluster_id):
+        asks_only_for_members = self._is_member(node) and request.from_cluster == self._membership.cluster_id
+        if not asks_only_for_members:
             self._check_cluster(request)
             await self._confirm_majority()
-            self._check_cluster(request)  # a merge may have begun meanwhile
+            self._check_cluster(request)  # Check again, because a merge may have begun during the wait.
             if self._is_member(node):
                 self._check_return(request)
             if not all(map(self._is_member, (node, *request.companions))):
@@ -72,14 +75,17 @@ class JoinRequests:
         return self._local_node.access.certificates.get(node.id) == node.certificate
 
     def _proven_key(self, request: JoinRequest, channel: Channel) -> bytes:
+        """Return the key of the invitation or join secret that the request proves to know; empty if it proves none."""
         keys = self._replica.committed.invitations if request.invited else [self._secret_key]
         return channel.proven_key("request", request.proof, keys)
 
     def _comes_from_predecessor(self, request: JoinRequest) -> bool:
+        """Return whether the asking node comes from a cluster that this one has replaced, by a recovery or a merge."""
         predecessors = {self._membership.recovered_from, *self._replica.committed.merged_clusters}
         return bool(request.from_cluster) and request.from_cluster in predecessors
 
     async def _confirm_majority(self) -> None:
+        """Wait until a majority has confirmed that this node's state is current. Raises `NoLeader` or `NotReady`."""
         try:
             await self._replica.consensus.barrier(timeout=ADMISSION_TIMEOUT_S)
         except (NoLeader, UnknownOutcome):
@@ -89,7 +95,7 @@ class JoinRequests:
             raise NotReady("cluster.catching_up")
 
     def _check_cluster(self, request: JoinRequest) -> None:
-        """Raise an error if this is not the right cluster for the node, or not now."""
+        """Raise an error if the node asks for another cluster, is too old, or if this cluster can't admit nodes right now."""
         state, node, own = self._replica.committed, request.member, self._membership
         if request.cluster_name != own.cluster_name:
             raise Conflict("join.other_name", name=own.cluster_name, field="cluster_name")
@@ -103,17 +109,23 @@ class JoinRequests:
             raise NotReady("cluster.catching_up")
 
     def _check_return(self, request: JoinRequest) -> None:
-        """Refuse a member that has forgotten its cluster. It has a copy of a member's data folder, or has lost its log and
-        with it its votes."""
+        """Raise `Conflict` if a node that is already a member asks to join as if it were new.
+
+        Such a node has a copy of a member's data folder, or has lost its log and with it the record of its votes.
+        """
         known = self._replica.committed.members.get(request.member.id)
         remembers = request.from_cluster == self._membership.cluster_id or self._comes_from_predecessor(request)
-        is_connected = any(f.node == request.member.id and f.connected for f in self._replica.consensus.followers())
-        if not (remembers or (known and known.joining and not is_connected)):
+        followers = self._replica.consensus.followers()
+        is_connected = any(follower.node == request.member.id and follower.connected for follower in followers)
+        # A node that was admitted, but has not registered yet, may have missed our answer.
+        repeats_first_request = known and known.joining and not is_connected
+        if not (remembers or repeats_first_request):
             if request.from_cluster:
                 raise Conflict("join.still_member", node=request.member.name)
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
 
     async def _admit(self, request: JoinRequest, channel: Channel) -> None:
+        """Check the credentials of a node that isn't a member yet, and propose `Admit` for it."""
         if request.disconnected and request.from_cluster == self._membership.cluster_id:
             raise Forbidden("join.removed_from_locked" if self._local_node.lock else "join.removed")
         if request.disconnected and not self._comes_from_predecessor(request):
@@ -138,6 +150,7 @@ class JoinRequests:
             better = cluster_to_join(self._local_node.announcement(), self._discovered.joinable_nodes())
             if better and not command.invitation:
                 raise NotReady("join.redirect", node=better.nodes[0].node_name)
-            # Save this first. Otherwise this node could restart, and leave the other one for another cluster.
+            # Save first that this node is no longer alone. Otherwise it could restart, join another cluster by itself, and
+            # leave the new member behind.
             await self._local_node.update_membership(single_node=False)
         await self._replica.change(command)

@@ -16,6 +16,8 @@ POLL_INTERVAL_S = 0.02
 
 
 class LeadershipTransfer:
+    """Carries out a user's request to make another voter the leader."""
+
     def __init__(
         self, replica: Replica, local_node: LocalNode, node_actions: NodeActions, peer_client: PeerClient
     ) -> None:
@@ -25,8 +27,11 @@ class LeadershipTransfer:
         self._peer_client = peer_client
 
     async def transfer(self, name_or_id: str, *, forwarded: bool) -> None:
-        """Hand the leadership over to the voter `name_or_id`; empty: to any voter. Returns once this node sees a new
-        leader. `forwarded`: the request comes from another node, so don't forward it again."""
+        """Hand the leadership over to the voter `name_or_id`, or to any voter if that is empty.
+
+        Returns once this node sees a new leader. `forwarded` says that the request comes from another node, and must not be
+        forwarded again.
+        """
         status = self._replica.status
         leader = self._local_node.leader()
         if status is None or leader is None:

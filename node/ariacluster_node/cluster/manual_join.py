@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import socket
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Literal
 
 from ariacluster.domain.errors import (
@@ -36,7 +36,7 @@ SETTLE_S = 8.0
 
 
 class ManualJoin:
-    """Joins the cluster that a user names. This node may have a cluster of its own, or wait for its first."""
+    """Joins the cluster that a user names. This node may already have a cluster of its own, or still be without one."""
 
     def __init__(
         self,
@@ -85,14 +85,13 @@ class ManualJoin:
     # -- find the other cluster -----------------------------------------------------------------------------------
 
     async def _wait_until_settled(self) -> None:
-        """Wait until the node has read its log. Before that, its cluster looks smaller than it is."""
-        local_node, replica = self._local_node, self._replica
-        try:
-            async with asyncio.timeout(SETTLE_S):
-                while local_node.membership and not (replica.ready or replica.standalone):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_INTERVAL_S)
-        except TimeoutError:
-            raise NotReady("cluster.catching_up") from None
+        """Wait until this node has read its log. Before that, its cluster looks smaller than it is."""
+
+        def is_settled() -> bool:
+            return self._local_node.membership is None or self._replica.ready or self._replica.standalone
+
+        if not await _wait_until(is_settled, SETTLE_S):
+            raise NotReady("cluster.catching_up")
 
     async def _contact(self, address: str) -> NodeInfo:
         """Return the node at `HOST:PORT`. The host may also be the name of a node, which DNS often doesn't know."""
@@ -113,22 +112,18 @@ class ManualJoin:
         return other
 
     async def _find_named(self, name: str) -> list[NodeInfo]:
+        """Search the LAN for nodes with this name. Returns an empty list if none appears within `SEARCH_S`."""
+
+        def named() -> list[NodeInfo]:
+            return [node for node in self._discovered.nodes() if node.node_name == name]
+
         self._discovered.query()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SEARCH_S):
-                while True:
-                    if named := [node for node in self._discovered.nodes() if node.node_name == name]:
-                        return named
-                    await asyncio.sleep(POLL_INTERVAL_S)
-        return []
+        return named() if await _wait_until(named, SEARCH_S) else []
 
     async def _search(self) -> NodeInfo:
         """Return a node of the only other cluster on the network. If there is none, return another node of this cluster."""
         self._discovered.query()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SEARCH_S):
-                while not self._cluster_merge.other_clusters():  # noqa: ASYNC110  # no event reports this
-                    await asyncio.sleep(POLL_INTERVAL_S)
+        await _wait_until(self._cluster_merge.other_clusters, SEARCH_S)
         own = self._local_node.announcement()
         # An announcement outlives its node by a minute, so only the nodes that answer count.
         answers = await self._discovered.exchange_nodes(
@@ -146,11 +141,12 @@ class ManualJoin:
     # -- decide ---------------------------------------------------------------------------------------------------
 
     def _has_left(self, other: NodeInfo) -> bool:
-        """Return whether this node has been in that cluster before. Only an invitation leads back there."""
+        """Return whether this node has been in the cluster of `other` before. Only an invitation leads back there."""
         own = self._local_node.membership
         return own is not None and other.cluster_id in own.predecessors
 
     def _moves_into(self, other: NodeInfo, code: str) -> bool:
+        """Return whether this node moves into the cluster of `other`. If not, the other cluster has to move here."""
         if self._local_node.membership is None:
             return True
         if code and (other.locked or self._has_left(other)):
@@ -158,7 +154,10 @@ class ManualJoin:
         return cluster_choice.moves_into(self._local_node.announcement(), other)
 
     async def _ask_other_side(self, other: NodeInfo) -> JoinResource:
-        """Return the command with which the owner of the other node moves it here. A locked cluster invites it."""
+        """Return the command that the user must run on the other node to move it into this cluster.
+
+        If this cluster is locked, the command contains a new invitation.
+        """
         own = self._local_node.announcement()
         if own.standalone:
             raise Conflict("join.no_majority", node=own.node_name)
@@ -168,11 +167,18 @@ class ManualJoin:
         return _resource("elsewhere", sentences, command=command, machine=other.node_name)
 
     def _moves_alone(self, other: NodeInfo) -> bool:
-        """Return whether this node leaves its members behind. It takes a majority to move them, too."""
+        """Return whether this node would leave the other members of its cluster behind.
+
+        Moving them along takes a majority. A return to a former cluster is always made alone.
+        """
         return not self._replica.ready or not self._replica.has_leader or self._has_left(other)
 
     def _confirmation(self, other: NodeInfo) -> str:
-        """Return a digest of the two clusters and of the nodes that move, so that a yes applies only to its question."""
+        """Return the token with which the user confirms the move.
+
+        It is a digest of the two clusters and of who moves, so a confirmation is void if any of that has changed since the
+        question.
+        """
         facts = self._local_node.cluster_id, other.cluster_id, self._local_node.access.version, self._moves_alone(other)
         return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
 
@@ -182,16 +188,17 @@ class ManualJoin:
         return sorted(node.node_name for node in (nodes | {other.node_id: other}).values())
 
     def _consequences(self, other: NodeInfo) -> list[str]:
-        """Return messages about what moves and what is lost. A node that has nothing to lose gets none."""
+        """Return messages that tell the user what moves and what is lost. Empty if the node has nothing to lose."""
         local_node, state = self._local_node, self._replica.state
         is_locked = local_node.lock is not None
         if local_node.membership is None or (local_node.is_unused and not is_locked):
             return []
         own = local_node.announcement()
         if own.single_node and cluster_choice.unite_by_themselves(own, other):
-            return []  # It would move during the question, whatever the answer.
+            return []  # The node is about to move by itself, whatever the user would answer.
         me = local_node.member
-        companions = sorted((m for m in state.members.values() if m.id != me.id), key=lambda member: member.name)
+        companions = [member for member in state.members.values() if member.id != me.id]
+        companions.sort(key=lambda member: member.name)
         moves_alone = self._moves_alone(other)
         moving = [me] if moves_alone else [me, *companions]
         names = [f"{member.name} ({member.address})" for member in moving]
@@ -234,7 +241,10 @@ class ManualJoin:
         await self._wait_until_member(other.cluster_id)
 
     async def _return_to(self, member: NodeInfo, code: str) -> None:
-        """Ask a node of this cluster to admit this one again, if it was removed or doesn't know the present members."""
+        """Ask a member of this node's own cluster to admit this node again.
+
+        That is needed if this node was removed, or doesn't know the present members. Otherwise, nothing happens.
+        """
         if self._replica.has_leader and not self._replica.exclusion:
             return
         response = await self._bootstrap.request_join(member.api_address, code=code, pinned=not code)
@@ -249,12 +259,8 @@ class ManualJoin:
             is_listed = local_node.has_registered and local_node.member.id in replica.committed.members
             return local_node.cluster_id == cluster_id and is_listed and replica.ready and replica.has_leader
 
-        try:
-            async with asyncio.timeout(MERGE_TIMEOUT_S):
-                while not is_member():  # noqa: ASYNC110  # no single event reports all of this
-                    await asyncio.sleep(POLL_INTERVAL_S)
-        except TimeoutError:
-            raise NotReady("merge.in_progress") from None
+        if not await _wait_until(is_member, MERGE_TIMEOUT_S):
+            raise NotReady("merge.in_progress")
 
     def _joined(self) -> JoinResource:
         me = self._local_node.member
@@ -262,8 +268,19 @@ class ManualJoin:
         return _resource("joined", [message("join.done", node=me.name, others=others)])
 
 
+async def _wait_until(condition: Callable[[], object], timeout_s: float) -> bool:
+    """Poll until `condition` returns a true value. Return False if that doesn't happen within the timeout."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            while not condition():  # noqa: ASYNC110  # no event reports these conditions
+                await asyncio.sleep(POLL_INTERVAL_S)
+    except TimeoutError:
+        return False
+    return True
+
+
 async def _resolve(address: str) -> list[str]:
-    """Return `HOST:PORT` with each IP address of the host; none if the name is unknown."""
+    """Resolve the host in `HOST:PORT`, and return one `IP:PORT` for each of its addresses. Empty if the name is unknown."""
     host, _, port = address.rpartition(":")
     try:
         async with asyncio.timeout(SEARCH_S):

@@ -13,11 +13,14 @@ from ariacluster_node.peers.node_info import Membership, NodeInfo
 from ariacluster_node.state.replica import Replica
 
 MAX_CONCURRENT = 128
-"""Addresses that are tried at a time. A silent one takes a second, so those of a whole home network take two."""
+"""Limit for the addresses that are tried at the same time.
+
+An address that doesn't answer takes a second, so trying all 254 of a home network takes two.
+"""
 
 
 class MemberAddresses:
-    """Gives the addresses of the members to the consensus, and says which of them to save. All are `host:port`."""
+    """Finds the current addresses (`host:port`) of the other members, and passes them on to Raft."""
 
     def __init__(self, own_id: str, replica: Replica, discovered: DiscoveredNodes) -> None:
         self._own_id = own_id
@@ -26,15 +29,18 @@ class MemberAddresses:
         self._registered: dict[str, str] = {}
         """The Raft address that each member had in the state at the last check."""
         self._located: dict[str, NodeInfo] = {}
-        """Members whose certificate has answered, until they register another address."""
+        """The members that a search has found, by id. An entry stays until its member registers another address."""
 
     def reset(self) -> None:
-        """Start afresh for a new consensus."""
+        """Forget all addresses, because Raft was restarted and needs them again."""
         self._registered.clear()
         self._located.clear()
 
     def follow_state(self, *, is_current: bool) -> None:
-        """Use the addresses that members have registered since the last call. `is_current`: the state has caught up."""
+        """Pass the addresses that members have registered since the last call on to Raft.
+
+        `is_current` says whether this node's state has caught up with the log.
+        """
         consensus = self._replica.consensus
         for member in self._replica.state.members.values():
             if member.id == self._own_id or self._registered.get(member.id) == member.raft_address:
@@ -47,13 +53,15 @@ class MemberAddresses:
             consensus.set_address(member.id, member.raft_address)
 
     def located_api_addresses(self) -> dict[str, str]:
+        """Return the API addresses at which a search has found members, by node id."""
         return {node: info.api_address for node, info in self._located.items()}
 
     def located_raft_addresses(self) -> dict[str, str]:
+        """Return the Raft addresses of the members that a search has found, by node id."""
         return {node: info.raft_address for node, info in self._located.items() if info.raft_address}
 
     async def search(self, members: Iterable[str], own: Membership) -> None:
-        """Look once for those of `members` that this node misses: where they were last, and then where hints lead."""
+        """Look once for the `members` (ids) that this node can't reach: at their last addresses, and then at announced ones."""
         missing = {node for node in members if node != self._own_id and self._is_missing(node)}
         await self._try([address for node in missing for address in self._last_addresses(node, own)], missing, own)
         hints = [address for node in missing for address in self._discovered.hints_for(node)]
@@ -61,7 +69,11 @@ class MemberAddresses:
         await self._try([address for address in hints if address not in tried], missing, own)
 
     def _is_missing(self, node: str) -> bool:
-        """A follower needs only its leader. Without one, any member may know who leads now."""
+        """Return whether this node should search for the member `node`.
+
+        The leader searches for each member that isn't connected. A follower needs only its leader. Without a leader, it
+        searches for all members, because any of them may know who leads now.
+        """
         status = self._replica.status
         if status is None:
             return False
@@ -70,7 +82,7 @@ class MemberAddresses:
         return status.leader is None
 
     def _last_addresses(self, node: str, own: Membership) -> list[str]:
-        """Return the API addresses of a member that don't come from hints."""
+        """Return the API addresses of a member from trusted sources: the saved membership, the state, and Raft's connection."""
         addresses = [own.api_addresses[node]] if node in own.api_addresses else []
         if member := self._replica.state.members.get(node):
             addresses.append(member.api_address)

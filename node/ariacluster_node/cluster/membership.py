@@ -1,4 +1,4 @@
-"""This node's membership: register, and keep track of the leader, the members and the lock."""
+"""Register this node in its cluster, and keep track of the leader, the members and the lock."""
 
 import asyncio
 import secrets
@@ -28,21 +28,25 @@ from ariacluster_node.system.concurrency import WakeEvent, until_next
 log = structlog.get_logger()
 
 POLL_INTERVAL_S = 1.0
-"""Seconds between checks of the nodes on the LAN."""
+"""Seconds between checks of the leader, the members and their addresses, if no change is reported."""
 
 SEARCH_INTERVAL_S = 2.0
-"""Seconds between searches for missing members. Raft dials them as often."""
+"""Seconds between searches for missing members. Raft tries to connect to them just as often."""
 
 ADDRESS_INTERVAL_S = 5.0
-"""Seconds between checks of this machine's address and kind."""
+"""Seconds between checks of this machine's IP address and kind (server, desktop or laptop)."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
 
 
+def _access_without_cluster(*, expects_lock: bool) -> Access:
+    """Return the access rules of a new node: no members, and with `expects_lock` a lock that no password opens."""
+    return Access(lock=create_lock(None) if expects_lock else None)
+
+
 class LocalNode:
-    """This node as a member. `membership` is None while it isn't in a cluster. `current_address` returns the machine's
-    address, and `current_kind` its kind; None if it can't change. `expects_lock`: refuse clients until it has a cluster."""
+    """The local node as a member: its record, its membership, and the member list and lock that it enforces."""
 
     def __init__(
         self,
@@ -60,13 +64,23 @@ class LocalNode:
         is_temporary: bool = False,
         expects_lock: bool = False,
     ) -> None:
+        """Start with the saved `membership`, or with None on a new node.
+
+        Args:
+            current_address: Returns this machine's IP address. None if the address can't change.
+            current_kind: Returns whether this machine is a server, desktop or laptop. None if that can't change.
+            invited: Whether this node only joins a cluster, and never creates one.
+            is_temporary: Whether this node runs only for a short time, so that no other node should join it.
+            expects_lock: Whether to refuse all clients until this node has a cluster, because that cluster will be locked.
+        """
         self.member = member
         self.run_id = secrets.token_hex(8)
-        """Differs for every run of the node."""
+        """A random id for this run of the node. It tells this process from a node with a copy of the same data folder."""
         self.cluster_name = cluster_name
         self.membership = membership
+        """The id, key and addresses of this node's cluster; None while the node has no cluster."""
         self.leaving = False
-        """Whether this node is about to move its cluster into another one. It admits nobody then."""
+        """Whether this node is about to move to another cluster. While this is set, it admits no new nodes."""
         self._replica = replica
         self._discovered = discovered
         self._data_folder = data_folder
@@ -78,6 +92,7 @@ class LocalNode:
         self._invited = invited
         self._is_temporary = is_temporary
         self._addresses = MemberAddresses(member.id, replica, discovered)
+        # This can't be an argument of `DiscoveredNodes`, because the two objects need each other.
         discovered.member_addresses = self._other_api_addresses
         self.has_registered = False
         """Whether this node has registered in its cluster since it started."""
@@ -85,12 +100,15 @@ class LocalNode:
         self._unsaved_reason = ""
         self._wake = WakeEvent()
         self.peer_tls = peer_tls
-        self.access = membership.access if membership else Access(lock=create_lock(None) if expects_lock else None)
-        """The members and the lock that this node enforces: the newest that it has seen. The state won't do, because it
-        passes through older ones while the log is replayed."""
+        self.access = membership.access if membership else _access_without_cluster(expects_lock=expects_lock)
+        """The newest member list and lock that this node has seen, which it enforces.
+
+        The lock in the state can't be used for that: while the log is replayed, the state passes through older versions.
+        """
         self.own_lock = create_lock(None) if member.has_password else None
         """The lock that a node with a password enforces while its cluster is open; see `LockService.keep_locked`."""
         self._lock_without_password = create_lock(None)
+        """A lock that no password opens, for a node that is locked out of its cluster."""
         self._access_watchers: list[Callable[[], None]] = []
         peer_tls.trust(self.access.certificates)
         replica.watch(self._on_applied)
@@ -98,8 +116,15 @@ class LocalNode:
     @property
     def lock(self) -> Lock | None:
         """The lock that clients must pass; None if this node serves everybody."""
-        is_locked_out = self.membership is not None and self.membership.is_locked_out
-        return self.access.lock or self.own_lock or (self._lock_without_password if is_locked_out else None)
+        if self.access.lock:  # The cluster is locked.
+            return self.access.lock
+        if self.own_lock:  # The cluster is open, but this node has a password in its settings.
+            return self.own_lock
+        if (
+            self.membership is not None and self.membership.is_locked_out
+        ):  # The cluster was locked after removing this node.
+            return self._lock_without_password
+        return None
 
     async def set_locked_out(self, is_locked_out: bool) -> None:
         """Close this node to everybody but its owner, or open it again; see `Membership.is_locked_out`."""
@@ -109,11 +134,12 @@ class LocalNode:
 
     @property
     def cluster_id(self) -> str:
-        """Empty while this node has no cluster."""
+        """The id of this node's cluster; empty while it has none."""
         return self.membership.cluster_id if self.membership else ""
 
     @property
     def cluster_fingerprint(self) -> str:
+        """The value by which members recognize their cluster (`Membership.fingerprint`); empty while this node has none."""
         return self.membership.fingerprint if self.membership else ""
 
     @property
@@ -123,11 +149,14 @@ class LocalNode:
 
     @property
     def creates_log(self) -> bool:
-        """Whether this node starts the cluster's log: it knows no other member. Irrelevant if a log exists."""
+        """Whether this node has to start the cluster's Raft log, because it knows no other member.
+
+        The value doesn't matter if the node already has a log.
+        """
         return self.membership is not None and not set(self.membership.peers) - {self.member.id}
 
     async def save_membership(self, membership: Membership) -> None:
-        """Make this node a member of that cluster, also after a restart."""
+        """Save `membership` on disk, make it the current one, and enforce its member list and lock."""
         async with self._save_lock:
             await self._data_folder.save_membership(membership)
             self.membership = membership
@@ -142,15 +171,17 @@ class LocalNode:
         await self.update_membership()
 
     def learn(self, membership: Membership) -> None:
-        """Take over a pinned member's view of this cluster, if it is newer than this node's."""
+        """Take over the member list and lock that a trusted member has sent, if they are newer than this node's."""
         if membership.access.version > self.access.version:
             for node in membership.peers.keys() - self.access.certificates.keys() - {self.member.id}:
                 self._replica.consensus.set_address(node, membership.peers[node])
             self._enforce(membership.access)
 
     async def enforce_committed_access(self) -> None:
-        """Enforce what the log says, once this node has all of it. That also corrects a false list with a high version, which
-        a removed member may have told it. Raises `NoLeader`."""
+        """Catch up with the log, and then enforce the member list and lock that the log has.
+
+        This also corrects a false list with a high version, which a removed member may have sent. Raises `NoLeader`.
+        """
         before = self.access
         await self._replica.catch_up(POLL_INTERVAL_S)
         committed = self._committed_access()
@@ -159,9 +190,12 @@ class LocalNode:
 
     def _committed_access(self) -> Access:
         state = self._replica.committed
-        return Access(state.access_version, {node: one.certificate for node, one in state.members.items()}, state.lock)
+        return Access(
+            state.access_version, {node: member.certificate for node, member in state.members.items()}, state.lock
+        )
 
     def _enforce(self, access: Access) -> None:
+        """Make `access` the member list and lock in force, for TLS connections and for all watchers."""
         self.access = access
         self.peer_tls.trust(access.certificates)
         self._wake()
@@ -178,9 +212,22 @@ class LocalNode:
                 self.membership = changed
 
     async def register(self) -> None:
-        """Wait until this node has caught up, then add it to the state."""
+        """Wait until this node has caught up with the log, then add its member record to the state."""
         self.has_registered = False
         self._addresses.reset()
+        last_reason = await self._wait_for_log()
+        if self.membership is not None:
+            await self._data_folder.record_log(self.membership.cluster_id)
+        while not self._is_registered() or self._drain_at_start():
+            try:
+                await self._propose_registration()
+            except AriaClusterError as error:
+                last_reason = self._log_once(last_reason, error.detail)
+                await asyncio.sleep(RETRY_DELAY_S)
+        self.has_registered = True
+
+    async def _wait_for_log(self) -> str:
+        """Wait until this node has caught up. Return the reason for waiting that was logged last; empty if there was none."""
         changed = WakeEvent()
         self._replica.consensus.on_change(changed)
         last_reason = ""
@@ -189,53 +236,59 @@ class LocalNode:
             if not self._replica.consensus.status().ready:
                 reason = "waiting for the log" if self._replica.has_leader else "waiting for the other nodes"
                 last_reason = self._log_once(last_reason, reason)
-        if self.membership is not None:
-            await self._data_folder.record_log(self.membership.cluster_id)
-        while not self._is_registered() or self._drain_at_start():
-            try:
-                if command := self._drain_at_start():
-                    await self._replica.change(command)
-                elif self.access.lock and not self._replica.committed.members:
-                    # One entry, so that the state of a cluster that starts locked is never open.
-                    await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
-                elif self.member.is_drained_at_start and self.member.id in self._replica.committed.members:
-                    # An older leader may know this node as a witness, and would give it downloads once it has registered.
-                    await self._replica.change(Drain(self.member.id, DRAINED_AT_START))
-                    await self._replica.change(Register(self.member))
-                else:
-                    await self._replica.change(Register(self.member))
-            except AriaClusterError as error:
-                last_reason = self._log_once(last_reason, error.detail)
-                await asyncio.sleep(RETRY_DELAY_S)
-        self.has_registered = True
+        return last_reason
+
+    async def _propose_registration(self) -> None:
+        """Propose the next commands that bring the cluster's record of this node up to date."""
+        if drain_change := self._drain_at_start():
+            await self._replica.change(drain_change)
+            return
+        members = self._replica.committed.members
+        if self.access.lock and not members:
+            # Both commands go into one entry, so that the state of a cluster that starts locked is never open.
+            await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
+            return
+        if self.member.is_drained_at_start and self.member.id in members:
+            # Drain first: a leader of an older version may know this node as a witness (a node that only votes), and
+            # would give it downloads once it has registered.
+            await self._replica.change(Drain(self.member.id, DRAINED_AT_START))
+        await self._replica.change(Register(self.member))
 
     @property
     def is_joining(self) -> bool:
-        """Whether this node isn't a full member yet, or the cluster waits for it to get the three voters that survive a
-        failure."""
+        """Whether this node is not a full member yet, or the cluster is still on its way to three voters.
+
+        Three voters are the fewest that survive the failure of one.
+        """
         status, members, me = self._replica.status, self._replica.committed.members, self.member.id
         if status is None or me not in members:
             return not self.has_registered
         if members[me].vote_released:
             return True
         # A machine that sleeps may be gone long before it counts as lost.
-        others = [one for one in members.values() if one.id != me and not one.sleeps]
-        available = 1 + sum(not (one.lost_since or one.vote_released) for one in others)
-        return status.voters != (me,) and len(status.voters) < 3 <= available
+        others = [member for member in members.values() if member.id != me and not member.sleeps]
+        possible_voters = 1 + sum(not (member.lost_since or member.vote_released) for member in others)
+        is_only_voter = status.voters == (me,)
+        return not is_only_voter and len(status.voters) < 3 <= possible_voters
 
     def _drain_at_start(self) -> Drain | Undrain | None:
-        """Return the command that applies the setting `drained`, if one is needed. Once the node runs, its users decide."""
+        """Return `Drain` or `Undrain` if the setting `drained` has changed since the node last registered, else None.
+
+        An unchanged setting needs no command, so a drain or undrain by a user outlasts a restart.
+        """
         known = self._replica.committed.members.get(self.member.id)
         if known is None or known.is_drained_at_start == self.member.is_drained_at_start:
             return None
         return Drain(known.id, DRAINED_AT_START) if self.member.is_drained_at_start else Undrain(known.id)
 
     def _is_registered(self) -> bool:
+        """Return whether the cluster's record of this node is up to date."""
         known = self._replica.committed.members.get(self.member.id)
         return known is not None and known == self.member.registered(known)
 
     @staticmethod
     def _log_once(last_reason: str, reason: str) -> str:
+        """Log why the node has not joined yet, unless that is still `last_reason`. Return `reason` for the next call."""
         if last_reason != reason:
             log.info("join pending", reason=reason)
         return reason
@@ -262,7 +315,7 @@ class LocalNode:
         return "leader" if status.leader == member.id else "voter"
 
     def announcement(self) -> NodeInfo:
-        """Describe this node to others."""
+        """Return this node's description of itself, which it announces over mDNS and sends to other nodes."""
         membership, state, is_locked = self.membership, self._replica.state, self.lock is not None
         return NodeInfo(
             node_id=self.member.id,
@@ -286,7 +339,10 @@ class LocalNode:
         )
 
     def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:
-        """Store what another node says about itself. Return this node, then those it knows, the cluster's members last."""
+        """Store what another node says about itself, and return the nodes that this node knows.
+
+        The list begins with this node, goes on with the nodes found on the LAN, and ends with the other members.
+        """
         known = self._discovered.nodes()
         self._discovered.add(other, itself=True)
         members = [
@@ -356,7 +412,7 @@ class LocalNode:
         return {node: address for node, address in known.items() if node != self.member.id}
 
     def _located_addresses(self) -> dict[str, Any]:
-        """Return the fields of the membership with the addresses at which members have answered."""
+        """Return changes for `update_membership` that add the addresses at which members have answered."""
         if self.membership is None:
             return {}
         return {
@@ -365,15 +421,17 @@ class LocalNode:
         }
 
     def _current_addresses(self) -> dict[str, Any]:
-        """Return the fields of the membership that follow from the members."""
+        """Return changes for `update_membership` that list the members in the state, with their best known addresses."""
         members = self._replica.state.members
         if self.membership is None or self.member.id not in members:
             return {}
         peers = {member.id: member.raft_address for member in members.values()}
-        peers |= {node: where for node, where in self._replica.consensus.addresses().items() if node in members}
+        peers |= {node: address for node, address in self._replica.consensus.addresses().items() if node in members}
         peers[self.member.id] = self.member.raft_address
         api_addresses = {member.id: member.api_address for member in members.values()}
-        api_addresses |= {node: at for node, at in self._addresses.located_api_addresses().items() if node in members}
+        api_addresses |= {
+            node: address for node, address in self._addresses.located_api_addresses().items() if node in members
+        }
         api_addresses[self.member.id] = self.member.api_address
         changes: dict[str, Any] = {
             "peers": dict(sorted(peers.items())),
@@ -384,6 +442,7 @@ class LocalNode:
         return changes
 
     async def _save_changes(self, changes: dict[str, Any]) -> None:
+        """Call `update_membership` with these changes, and only log a failure to write the file."""
         try:
             await self.update_membership(**changes)
         except StartFailed as error:
@@ -406,7 +465,7 @@ class LocalNode:
             known = self._replica.committed.members.get(self.member.id)
             if known is None or not self.has_registered or self._is_suspending:
                 continue
-            # The marker may have changed since the start, and then `SetFolder` has recorded it.
+            # The download folder may have got a new marker since the start. `SetFolder` has recorded that, so don't undo it.
             self.member = msgspec.structs.replace(self.member, folder_marker=known.folder_marker)
             if not self._is_registered():
                 try:
@@ -418,7 +477,10 @@ class LocalNode:
                 self._record_changed()
 
     async def _observe_machine(self) -> None:
-        """Update `member`: DHCP can change the address at any time, and a desktop seems to be a server until it sleeps."""
+        """Update this machine's address and kind in `member`.
+
+        DHCP can change the address at any time, and a desktop seems to be a server until it first sleeps.
+        """
         if self._current_kind is not None and (kind := self._current_kind()) != self.member.machine:
             log.info("kind of machine changed", before=self.member.machine, now=kind)
             self.member = msgspec.structs.replace(self.member, machine=kind)

@@ -1,8 +1,11 @@
 """Move this node into another cluster with all its state, while its downloads continue.
 
-A node moves if it is alone, has only been tried out, and finds another cluster of its name; if its owner tells it to
-(`manual_join.py`); if a user recovers a cluster that lost its majority (`recover`), as a new cluster; or if it comes back
-after such a recovery.
+A node moves in these cases:
+- It is alone, has only been tried out, and finds another cluster of the same name.
+- Its owner runs `ariacluster join` (`manual_join.py`).
+- A user recovers a cluster that has lost its majority (`recover`). The node then moves into a new cluster.
+- Its cluster was merged or recovered while it was away. The cluster that continues the old one is called the successor.
+
 `wait_for_merge` returns the target, and `switch_to` moves:
 
 1. The consensus of the old cluster is stopped, so its state doesn't change any more.
@@ -62,7 +65,7 @@ CONTACT_INTERVAL_S = 10.0
 """Seconds between exchanges with the nodes of `--join`: less than the time after which a reported node is forgotten."""
 
 QUERY_INTERVAL_S = 3.0
-"""Seconds between queries of a node that is alone: multicast may start to work."""
+"""Seconds between the mDNS queries of a node that is alone. It keeps asking, because multicast may work only later."""
 
 MERGE_DELAY_S = 1.5
 """Seconds between finding another cluster and joining it, in case a better one is found."""
@@ -71,18 +74,22 @@ LEADERLESS_S = 5.0
 """Seconds without a leader until a node looks for its cluster elsewhere."""
 
 UNPROVEN_RETRY_S = 15.0
-"""Seconds until a cluster is asked again that couldn't prove to be this one's successor. Another node may be able to."""
+"""Seconds until a cluster is asked again that claimed to be our successor, but had no proof.
+
+A member of the old cluster, which can prove the claim, may have moved there meanwhile.
+"""
 
 MAX_UNPROVEN = 1000
+"""Limit for the remembered clusters that claimed to be our successor. A stranger can announce any number."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to import the state."""
 
 CHUNK_SIZE = 200
-"""Commands per proposal."""
+"""Commands that the import of a state puts into one log entry."""
 
 MERGE_TIMEOUT_S = 20.0
-"""Seconds that a request waits for the move. It continues after that."""
+"""Seconds that an API request waits for the move to another cluster. The move goes on after the request has timed out."""
 
 _LOCKOUTS = ("join.removed_from_locked", "join.locked")
 """The refusals which mean that this node is no longer a member, and that the cluster is locked."""
@@ -119,8 +126,8 @@ class ClusterMerge:
         credentials: CredentialStore,
         pack: Callable[[Membership], Awaitable[ClusterState]],
     ) -> None:
-        """`pack` keeps this node's local changes for the next cluster, and returns the state to import there."""
         self._pack = pack
+        """Saves the changes that this node has made without a leader for the next cluster, and returns the state to import."""
         self._local_node = local_node
         self._replica = replica
         self._discovered = discovered
@@ -129,18 +136,21 @@ class ClusterMerge:
         self._clock = clock
         self._credentials = credentials
         self._target: asyncio.Future[Membership] | None = None
+        """Gets the membership in the next cluster once a move is decided. None until `wait_for_merge` has started."""
         self._merged = asyncio.Event()
+        """Set when this node has imported its state into the new cluster."""
         self._others_seen_at: float | None = None
+        """When this node, which is alone, first saw a cluster that it should join (monotonic seconds)."""
         self._leaderless_since: float | None = None
         self._asked_at = float("-inf")
         self._contacted_at = float("-inf")
         self._logged_clusters: frozenset[str] = frozenset()
         self._unproven: dict[str, float] = {}
-        """Clusters that claimed to be this one's successor without proof, and when."""
+        """When each cluster, by id, last claimed to be our successor without proof (monotonic seconds)."""
         self._invitations = {address: code for address, code in bootstrap.invited_by.items() if code}
-        """The codes of `--join` that are yet to be tried, by address."""
+        """The invitation codes of `--join` that this node has not tried yet, by API address."""
         if local_node.membership is None:
-            self._invitations.clear()  # the bootstrap uses them
+            self._invitations.clear()  # A new node uses its invitations in `Bootstrap`.
         self._move = _Move()
 
     # -- find the target ------------------------------------------------------------------------------------------
@@ -161,6 +171,7 @@ class ClusterMerge:
         return self._target.result()
 
     async def _find_target(self) -> Membership | None:
+        """Check once whether this node has to move. Return its membership in the next cluster, or None if it stays."""
         status, own = self._replica.status, self._local_node.membership
         if status is None or own is None:
             return None
@@ -187,10 +198,12 @@ class ClusterMerge:
         return None
 
     async def _accept_invitation(self, own: Membership) -> Membership | None:
-        """Use an invitation of `--join` although this node has a cluster. Return the other cluster, if it is another one.
+        """Use the invitations of `--join`, although this node already has a cluster.
 
-        The invitation is for this machine. The other members stay behind, because strangers may be among them."""
-        if self._invitations and self._has_company():
+        Returns the membership in the inviting cluster, or None if the node stays where it is. An invitation is for this
+        machine only. The other members stay behind, because strangers may be among them.
+        """
+        if self._invitations and self._works_with_another_member():
             for node in await self._discovered.exchange_nodes(self._invitations):
                 if node.cluster_id != own.cluster_id:
                     log.warning(
@@ -215,20 +228,23 @@ class ClusterMerge:
             self._local_node.learn(into)
         return None
 
-    def _has_company(self) -> bool:
-        """Return whether this node works with another member right now."""
+    def _works_with_another_member(self) -> bool:
+        """Return whether this node is connected to its leader or, if it leads, to a follower."""
         consensus = self._replica.consensus
         if consensus.status().is_leader:
             return any(follower.connected for follower in consensus.followers())
         return self._replica.has_leader
 
     async def _ask_members(self, own: Membership) -> None:
-        """Ask for the current members: the leader may have joined while this node was away. A node that was removed learns
-        it here, and asks to join again only after a restart."""
+        """Ask the other members for the current member list, and record whether they refuse this node.
+
+        A node without a leader needs the list, because the leader may have joined while this node was away. A node that was
+        removed learns that here, and asks to join again only after a restart.
+        """
         local_node, bootstrap = self._local_node, self._bootstrap
 
         async def ask(node: NodeInfo) -> str | None:
-            """Return why the member refuses this node; empty if it doesn't, None if it can't tell."""
+            """Return the message with which the member refuses this node: empty if it accepts it, None if that is unknown."""
             try:
                 response = await bootstrap.request_join(
                     node.api_address, pinned=True, disconnected=local_node.has_registered
@@ -242,7 +258,9 @@ class ClusterMerge:
         nodes = [node for node in self._discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
         answers = [answer for answer in await asyncio.gather(*map(ask, known)) if answer is not None]
-        if answers:  # This node has all secrets of the cluster, so a stranger must not keep it open by removing it.
+        if answers:
+            # A stranger could remove this node just before the cluster is locked, so that it never learns of the lock.
+            # The node has all secrets of the cluster, so it must stop serving strangers all the same.
             await local_node.set_locked_out(any(answer in _LOCKOUTS for answer in answers))
         unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
         refusal = max(answers or unknown, default="")
@@ -251,13 +269,19 @@ class ClusterMerge:
         self._replica.exclusion = refusal
 
     async def _contact_invited(self, own: Membership, now: float) -> None:
-        """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
+        """Exchange known nodes with the addresses of `--join` that don't belong to members.
+
+        Without multicast, this node would never hear of the cluster at such an address.
+        """
         if now - self._contacted_at >= CONTACT_INTERVAL_S:
             self._contacted_at = now
             await self._discovered.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
 
     async def _contact_missing(self, own: Membership, now: float) -> None:
-        """Let the leader contact all missing members. One may have recovered the cluster, and multicast may not work."""
+        """On the leader, exchange known nodes with all members that are not connected.
+
+        A missing member may have recovered the cluster, and without multicast the leader would never hear of that.
+        """
         if not self._replica.is_active_leader or now - self._asked_at < LEADERLESS_S:
             return
         present = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
@@ -267,7 +291,11 @@ class ClusterMerge:
             await self._discovered.exchange_nodes(missing)
 
     async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
-        """Look for a better place for a working cluster: its successor, or a larger cluster if this node is alone."""
+        """Look for a cluster to move to, while this node's cluster has a leader.
+
+        If the cluster has a successor, the leader proposes that all members move there, and the result is None. If this node
+        is alone and a larger cluster admits it, the result is the membership there.
+        """
         nodes = self._find_nodes()
         announced = self._local_node.announcement()
         if successors := cluster_choice.recovered_cluster(announced, nodes):
@@ -286,10 +314,16 @@ class ClusterMerge:
             return None
         if self._others_seen_at is None:
             self._others_seen_at = now
-            await self._discovered.exchange_nodes(n.api_address for n in nodes if n.cluster_name == own.cluster_name)
+            await self._discovered.exchange_nodes(
+                node.api_address for node in nodes if node.cluster_name == own.cluster_name
+            )
         if now - self._others_seen_at < MERGE_DELAY_S:
             return None
-        # A node that this one admits would be left behind. So stop admitting, and check again that this one is still alone.
+        return await self._join_larger_cluster(own)
+
+    async def _join_larger_cluster(self, own: Membership) -> Membership | None:
+        """Ask the best other cluster to admit this node. Return None if that fails, or if this node is no longer alone."""
+        # A newcomer that joins us now would be left behind. So stop admitting nodes, and then check again that we are alone.
         self._local_node.leaving = True
         better = cluster_choice.cluster_to_join(self._local_node.announcement(), self._discovered.joinable_nodes())
         into = None
@@ -321,7 +355,7 @@ class ClusterMerge:
         return None
 
     def _find_nodes(self) -> list[NodeInfo]:
-        """Return the nodes on the LAN. False successors of this cluster look like any other cluster."""
+        """Return the nodes on the LAN, without the claim to be our successor if their cluster has failed to prove it."""
         since = self._clock.monotonic() - UNPROVEN_RETRY_S
         return [
             msgspec.structs.replace(node, recovered_from="")
@@ -331,29 +365,38 @@ class ClusterMerge:
         ]
 
     async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
-        """Ask the successor of this cluster to admit this node. Return None unless a pinned member has moved there.
+        """Ask the successor of this cluster to admit this node, and return the membership there.
 
-        In a locked cluster, that member must have known all that this node knows about the lock and the members. Otherwise a
-        stranger could recover the cluster on a node that has missed the lock, and the others would follow."""
-        answered = False
+        Returns None unless a member whose certificate we know has moved there. In a locked cluster, that member must have
+        known all that this node knows about the lock and the members. Otherwise a stranger could recover the cluster on a node
+        that has missed the lock, and the other members would follow.
+
+        `disconnected` means that `target` doesn't claim to be the successor; this node only asks whether it is.
+        """
+        is_claim_unproven = False
         for node in target.nodes:
-            if node.node_id not in self._local_node.access.certificates:  # It has no proof, and might never answer.
-                answered |= not disconnected
+            if node.node_id not in self._local_node.access.certificates:
+                # A node that isn't one of our members can't prove the claim, so don't wait for its answer.
+                if not disconnected:
+                    is_claim_unproven = True
                 continue
             try:
                 response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
             except AriaClusterError as error:
-                answered |= isinstance(error, Forbidden) and not disconnected
+                if isinstance(error, Forbidden) and not disconnected:
+                    is_claim_unproven = True
                 continue
-            answered, version, access = True, response.left_at_version, self._local_node.access
+            version, access = response.left_at_version, self._local_node.access
             is_current = version is not None and (access.lock is None or version >= access.version)
             if is_current and _is_new(response.membership, own):
                 return response.membership
-        if answered:
+            is_claim_unproven = True
+        if is_claim_unproven:
             self._mark_unproven(target.nodes)
         return None
 
     def _mark_unproven(self, nodes: tuple[NodeInfo, ...]) -> None:
+        """Ignore for a while that the cluster of these nodes claims to be our successor, and warn the first time."""
         cluster = nodes[0].cluster_id
         if cluster not in self._unproven:
             log.warning(
@@ -369,7 +412,10 @@ class ClusterMerge:
     async def _request_join(
         self, target: Join, own: Membership, code: str = "", companions: tuple[Member, ...] = ()
     ) -> Membership:
-        """Return the membership from the first node that admits this one. Raises `Conflict` with the reason."""
+        """Ask the nodes of `target` in turn to admit this node, and return the membership in their cluster.
+
+        Raises `Conflict` with the reason of the last refusal if no node admits it.
+        """
         reason = message("merge.refused", node=target.nodes[0].node_name)
         for node in target.nodes:
             try:
@@ -384,7 +430,7 @@ class ClusterMerge:
         raise Conflict(reason)
 
     async def _propose_merge(self, into: Membership) -> None:
-        """End this cluster's log: every member that applies this moves."""
+        """Propose `MergeInto`, the last command of this cluster's log. Every member that applies it moves to `into`."""
         try:
             await self._replica.change(MergeInto(_without_credentials(into), self._local_node.access.version))
         except AriaClusterError as error:
@@ -395,13 +441,16 @@ class ClusterMerge:
     def other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster with this name, the preferred cluster first."""
         clusters = cluster_choice.other_clusters(self._local_node.announcement(), self._find_nodes())
-        # A successor without proof may still be the owner's, so the advice needs its claim.
+        # `_find_nodes` hides an unproven claim to be our successor. Restore it: it may be true, and the advice depends on it.
         announced = {node.node_id: node for node in self._discovered.nodes()}
         return [tuple(announced.get(node.node_id, node) for node in nodes) for nodes in clusters]
 
     def find_cluster(self, into: str) -> tuple[NodeInfo, ...]:
-        """Return the nodes of another cluster, given the start of its id; empty if there is only one. Raises `NotFound` or
-        `Conflict`."""
+        """Return the nodes of the other cluster whose id starts with `into`.
+
+        `into` may be empty if there is only one other cluster. Raises `NotFound` if no cluster matches, and `Conflict` if
+        several do.
+        """
         found = [nodes for nodes in self.other_clusters() if nodes[0].cluster_id.startswith(into)]
         if not found:
             raise NotFound("merge.not_found", name=repr(self._local_node.cluster_name), field="into")
@@ -417,16 +466,23 @@ class ClusterMerge:
         await self.merge_into(self.find_cluster(into), code, version)
 
     async def merge_into(self, nodes: tuple[NodeInfo, ...], code: str, version: int | None) -> None:
-        """Like `merge`, into the cluster of these nodes."""
+        """Merge this cluster into the cluster of `nodes`, and return once this node has moved.
+
+        `code` is an invitation, or empty. `version` is the version of the member list and lock that the user has agreed to,
+        or None. Raises `Conflict` if they have changed since.
+        """
         own = self._local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
-        await self._replica.catch_up()  # without a majority, this would only use up the invitation
+        await (
+            self._replica.catch_up()
+        )  # Fail early without a majority: the join would use up the invitation for nothing.
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
         expected_version = None if code else self._replica.committed.access_version
         if version not in (None, self._replica.committed.access_version):
             raise Conflict("refused.access_changed", field="version")
-        membership = await self._request_join(Join(nodes), own, code, await self._present_members(own) if code else ())
+        companions = await self._present_members(own) if code else ()
+        membership = await self._request_join(Join(nodes), own, code, companions)
         self._merged.clear()
         await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
         await self._wait_until_merged()
@@ -449,21 +505,30 @@ class ClusterMerge:
         return self._target.result().cluster_id
 
     async def _present_members(self, own: Membership) -> tuple[Member, ...]:
-        """Return the other members that answer now. One that is away may be open when it returns, and so under a stranger's
-        control; a locked cluster must not trust it in advance."""
-        others = [one for one in self._replica.committed.members.values() if one.id != self._local_node.member.id]
-        answers = await self._discovered.exchange_nodes((one.api_address for one in others), pinned=True)
+        """Return the other members that answer right now.
+
+        An absent member may return without a lock, and so under a stranger's control. A locked cluster must not trust it in
+        advance.
+        """
+        others = [
+            member for member in self._replica.committed.members.values() if member.id != self._local_node.member.id
+        ]
+        answers = await self._discovered.exchange_nodes((member.api_address for member in others), pinned=True)
         present = {node.node_id for node in answers if node.cluster_id == own.cluster_id}
-        return tuple(one for one in others if one.id in present)
+        return tuple(member for member in others if member.id in present)
 
     async def recover(self) -> None:
-        """Replace a cluster without a majority by a new one with the cluster state. Returns once that is done."""
+        """Replace a cluster that has lost its majority by a new cluster with this node's copy of the state.
+
+        Returns once this node has moved. Raises `Conflict` if the cluster still has a majority.
+        """
         if self._local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
         replica, status = self._replica, self._replica.status
         # A single voter that was restored from a backup leads again, although the others have entries that it lacks.
         votes_alone = status is not None and status.voters == (status.me,) and len(replica.state.members) > 1
-        if not votes_alone and (replica.has_leader or not (replica.quorum_lost() or replica.standalone)):
+        lacks_majority = not replica.has_leader and (replica.quorum_lost() or replica.standalone)
+        if not (votes_alone or lacks_majority):
             raise Conflict("merge.has_majority")
         into = self._bootstrap.create_membership(
             self._local_node.access.lock, recovered_from=self._local_node.membership.cluster_id
@@ -475,11 +540,13 @@ class ClusterMerge:
         await self._wait_until_merged()
 
     async def _wait_until_merged(self) -> None:
+        """Wait until this node has imported its state into the new cluster. Raises `NotReady` after `MERGE_TIMEOUT_S`."""
         try:
             async with asyncio.timeout(MERGE_TIMEOUT_S):
                 await self._merged.wait()
                 if self._replica.unsynced:
-                    await self._replica.sync_for_write(fall_back=True)  # returns after their hand-over
+                    # This returns once the changes that the node has made without a leader are in the new cluster.
+                    await self._replica.sync_for_write(fall_back=True)
         except TimeoutError:
             raise NotReady("merge.in_progress") from None
 
@@ -509,7 +576,7 @@ class ClusterMerge:
         has_access_changed = self._move.decided_under not in (None, self._local_node.access)
         if self._replica.committed.successor is None and has_access_changed:
             log.info("move called off", cluster=into.cluster_id)
-            self._replica.clear()  # the next consensus replays the log
+            self._replica.clear()  # The consensus starts again, and replays the log into an empty state.
             return
         left = self._local_node.membership
         assert left is not None
@@ -526,12 +593,13 @@ class ClusterMerge:
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
         taken = snapshot.take(await self._pack(into))
-        # The state lacks the removals that this node has only heard of.
+        # Take the members from `access`: the state may still list nodes whose removal this node has only heard of.
         trusted = [self._local_node.member.id] if self._move.is_alone else self._local_node.access.certificates
         if self._move.is_alone or self._local_node.access.lock:
-            taken = msgspec.structs.replace(taken, members={n: m for n, m in taken.members.items() if n in trusted})
+            members = {node: member for node, member in taken.members.items() if node in trusted}
+            taken = msgspec.structs.replace(taken, members=members)
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
-        # The members that stay behind can still merge their cluster later.
+        # A node that moves alone names a source of its own, so that the members that stay behind can still merge later.
         source = f"{left.cluster_id}/{self._local_node.member.name}" if self._move.is_alone else left.cluster_id
         return PendingImport(source=source, target=into.cluster_id, chunks=chunks, recovers=self._move.is_recovery)
 
@@ -570,6 +638,7 @@ class ClusterMerge:
             await self._import_commands(batch)
 
     async def _import_commands(self, commands: list[Command]) -> None:
+        """Propose these commands until the cluster has taken them. A single task that is too large is logged and skipped."""
         while True:
             try:
                 outcomes = await self._replica.propose(commands)
@@ -577,7 +646,7 @@ class ClusterMerge:
                     # This cluster is merging, too. Keep trying until `wait_for_merge` cancels the import.
                     raise ClusterMerging("cluster.merging")
                 return
-            except InvalidInput as error:  # too large, with its history or together with other tasks
+            except InvalidInput as error:  # The log entry is too large. Split it, or drop the history of a single task.
                 if len(commands) > 1:
                     middle = len(commands) // 2
                     await self._import_commands(commands[:middle])
@@ -594,14 +663,20 @@ class ClusterMerge:
 
 
 def _is_new(into: Membership, own: Membership) -> bool:
-    """Return whether this node has never been in that cluster. A former one may still trust its certificate, so nobody else
-    may tell it that cluster's members and lock. Only an invitation leads back there."""
+    """Return whether `into` is a cluster that this node has never been in.
+
+    A former cluster may still trust this node's certificate, so no third party may tell the node that cluster's members and
+    lock. Only an invitation leads back there.
+    """
     return into.cluster_id != own.cluster_id and into.cluster_id not in own.predecessors
 
 
 def _without_credentials(into: Membership) -> Membership:
-    """Return the membership for this cluster's log, which strangers may be able to read. Nothing opens its lock,
-    and its version is one lower, so that the log of the other cluster brings the real one."""
+    """Return `into` without the credentials in its lock, so that it can go into a log that strangers may read.
+
+    The lock is replaced by one that no password opens. Its version is lowered by one, so that the real lock replaces it when
+    the log of the new cluster arrives.
+    """
     access = into.access
     if access.lock is None:
         return into

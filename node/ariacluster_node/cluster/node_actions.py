@@ -1,4 +1,4 @@
-"""Actions on nodes: find, drain and set limits. `node_removal` removes them."""
+"""Find a node by its name, drain it, and set its limits. `node_removal.py` removes nodes."""
 
 import msgspec
 
@@ -12,7 +12,7 @@ from ariacluster_node.system.clock import Clock
 
 
 class NodeActions:
-    """Finds nodes, and changes or removes them."""
+    """Finds members by name or id, and carries out a user's changes to them."""
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
@@ -20,12 +20,15 @@ class NodeActions:
         self._clock = clock
 
     def find(self, name_or_id: str, *, prefer_online: bool = True) -> Member:
-        """Return a member by its id or name. A machine that was reset has two members with its name, of which
-        `prefer_online` chooses one. Raises `NotFound` or `Conflict`."""
+        """Return a member by its id or name. Raises `NotFound`, or `Conflict` if the name is ambiguous.
+
+        A machine that was reset appears as two members with the same name. `prefer_online` says whether to choose the member
+        that is online or the one that is offline.
+        """
         members = self._replica.state.members
         if (member := members.get(name_or_id)) is not None:
             return member
-        found = [m for m in members.values() if m.name == name_or_id]
+        found = [member for member in members.values() if member.name == name_or_id]
         if not found:
             raise NotFound("node_error.unknown", node=self._replica.state.name_of(name_or_id))
         if len(found) > 1:
@@ -36,7 +39,7 @@ class NodeActions:
         return found[0]
 
     def find_ever(self, name_or_id: str, *, prefer_online: bool = True) -> Member | RemovedMember:
-        """Like `find`, but return the node that was removed last under this id or name if there is no such member."""
+        """Return the member with this id or name, or else the node that had it and was removed last. Raises like `find`."""
         try:
             return self.find(name_or_id, prefer_online=prefer_online)
         except NotFound:
@@ -46,12 +49,15 @@ class NodeActions:
             raise
 
     def is_online(self, member: Member) -> bool:
-        """Return whether the node runs. One with a successor doesn't, however recent its last report is."""
+        """Return whether the member is running.
+
+        A member whose machine was reset and has joined under a new id is not, however recent its last report is.
+        """
         has_successor = any(member.id in other.aliases for other in self._replica.state.members.values())
         return self._node_status.is_reachable(member.id) and not has_successor
 
     def named(self, name_or_id: str, *, field: str = "node") -> Member:
-        """Like `find`, for a node named in a request body: raises `InvalidInput` if there is none."""
+        """Return the member that a field of a request body names. Unlike `find`, raises `InvalidInput` if there is none."""
         try:
             return self.find(name_or_id)
         except NotFound as error:

@@ -1,7 +1,7 @@
 """Track which members are alive. A member that stops reporting is first offline, then lost, and finally removed.
 
-Each node sees from the status reports who is offline; they are not replicated, and complete again within a second. The leader
-records in the log that a member is lost after `node_timeout`, and removes it after `forget_after`.
+Each node sees from the status reports who is offline. The reports are not replicated, because new ones arrive every second.
+The leader records in the log that a member is lost after `node_timeout`, and removes it after `forget_after`.
 """
 
 import asyncio
@@ -28,38 +28,47 @@ from ariacluster_node.system.concurrency import until_next
 log = structlog.get_logger()
 
 WATCH_S = 15.0
-"""Seconds for which the leader keeps sending reports after they were last needed."""
+"""Seconds for which a node keeps asking the leader for the other nodes' reports after it has last needed them."""
 
 MEMBER_CHECK_INTERVAL_S = 1.0
 """Seconds between checks for lost members."""
 
 FROZEN_AFTER_S = 2.5
-"""Seconds between two of these checks that show that this process has stood still."""
+"""A gap of this many seconds between two calls of `set_leading` means that this process was frozen or suspended."""
 
 MIN_OFFLINE_S = 3600.0
-"""A leader removes only nodes that it has seen offline for this long. The date alone proves nothing: the whole cluster may have
-been off, or the clock was set."""
+"""Seconds for which a leader must itself have seen a node offline before it removes the node automatically.
+
+The date in the log alone proves nothing: the whole cluster may have been off, or the clock may have been set. A shorter
+`forget_after` applies instead.
+"""
 
 
 class LatestReport(NamedTuple):
-    """A node's report, and when the leader received it (monotonic, s)."""
+    """A node's last status report, and when the leader received it (monotonic seconds)."""
 
     report: StatusReport
     at: float
 
 
 class NodeStatuses:
-    """Reports of all nodes: received from them on the leader, forwarded by the leader on the others."""
+    """The latest status report of every node, and who is online according to them.
+
+    The leader receives the reports from the nodes, and forwards them to the other nodes.
+    """
 
     def __init__(self, replica: Replica, clock: ClusterClock) -> None:
         self._replica = replica
         self._clock = clock
         self.speeds = SpeedHistory(clock)
         self._reports: dict[str, LatestReport] = {}
-        self._reported_at: dict[str, float] = {}  # last direct report of each node, not forwarded by a leader
-        self._disconnected: set[str] = set()  # nodes that closed their stream to this leader
+        self._reported_at: dict[str, float] = {}
+        """When each node last sent a report directly to this node (monotonic seconds). Forwarded reports don't count."""
+        self._disconnected: set[str] = set()
+        """The nodes that have closed their stream of reports to this node while it leads."""
         self._leading_since: float | None = None
-        self._member_since: dict[str, float] = {}  # when this node first saw each member
+        self._member_since: dict[str, float] = {}
+        """When this node first saw each member in the state (monotonic seconds)."""
         self._watched_at = self._running_at = float("-inf")
 
     def update(self, report: StatusReport) -> None:
@@ -72,8 +81,10 @@ class NodeStatuses:
         self.speeds.record(report)
 
     def disconnected(self, node: str) -> None:
-        """Note that a node closed its stream, so it has stopped: it gets no new tasks until it reports again. Its silence
-        still counts from its last report."""
+        """Record that a node has closed its stream of reports, which means that it has stopped.
+
+        It gets no new tasks until it reports again. Its silence still counts from its last report.
+        """
         self._disconnected.add(node)
 
     def update_all(self, overview: Overview) -> None:
@@ -97,10 +108,12 @@ class NodeStatuses:
         return {node: report for node, report in self._reports.items() if node in members}
 
     def set_leading(self, leads: bool) -> None:
-        """Set whether this node is the leader; call it every round. A new leader counts the silence of all nodes from its
-        start, as it doesn't know their last reports, and considers them offline until they report to it. So
-        does a leader that was frozen: a single voter keeps the lead through that. The silence of a member that
-        joins later counts from then."""
+        """Record whether this node is the leader. Call this about once a second, so that a freeze of the process is noticed.
+
+        A new leader doesn't know the nodes' last reports. So it counts their silence from its election, and considers them
+        offline until they report to it. A leader that was frozen does the same, because a single voter keeps the lead through
+        a freeze. The silence of a member that joins later counts from its joining.
+        """
         if (members := self._replica.state.members).keys() != self._member_since.keys():
             self._member_since = {node: self._member_since.get(node, self._clock.monotonic()) for node in members}
         now = loop_time()
@@ -112,11 +125,12 @@ class NodeStatuses:
             self._leading_since = self._clock.monotonic()
 
     def views(self) -> list[NodeView]:
-        """Return all members with their reports and silence."""
+        """Return each member with its last report, and whether it is online."""
         now = self._clock.monotonic()
         return [self._view(member_id, now) for member_id in self._replica.state.members]
 
     def view(self, node: str) -> NodeView:
+        """Return the member with this id, with its last report and whether it is online. Raises `KeyError` for other ids."""
         return self._view(node, self._clock.monotonic())
 
     def is_online(self, node: str | None) -> bool:
@@ -124,11 +138,13 @@ class NodeStatuses:
         return node in self._replica.state.members and self.view(node).online
 
     def is_reachable(self, node: str) -> bool:
-        """Return whether a member is online, or only seems offline: reports don't arrive without a leader, and a new leader
-        has none at first."""
+        """Return whether a member is online, or is at least connected to this node through Raft.
+
+        A member that runs may seem offline: status reports don't arrive without a leader, and a new leader has none at first.
+        """
         if (member := self._replica.state.members.get(node)) is None:
             return False
-        # Only a leader can record that a member is back.
+        # Without a leader, ignore that the log has the member as lost or stopped: nobody could record that it is back.
         is_absent = self._replica.has_leader and (member.lost_since or member.vote_released)
         return (
             node == self._replica.node_id
@@ -152,21 +168,24 @@ class NodeStatuses:
         # aria2 reports 0 bytes for a resumed download until the server has answered, and a hand-off counts from 0.
         if (node := task.progress_node) is None or (current and current.completed and current.connections):
             return current
-        # The report of an ended attempt bridges the moment until its checkpoint arrives.
+        # When an attempt has ended, use its last report until its checkpoint arrives in the state.
         ended = None if task.state is TaskState.DOWNLOADING else self.progress(node, task.id)
-        known = [one for one in (current, ended) if one]
-        completed = max([task.checkpoint.completed if task.checkpoint else 0, *(one.completed for one in known)])
+        known = [progress for progress in (current, ended) if progress]
+        completed = max(
+            [task.checkpoint.completed if task.checkpoint else 0, *(progress.completed for progress in known)]
+        )
         if not completed:
             return current
-        total = max((one.total for one in known), default=0)
+        total = max((progress.total for progress in known), default=0)
         return msgspec.structs.replace(current or Progress(attempt=task.attempt), completed=completed, total=total)
 
     def keep_watching(self) -> None:
-        """Keep the leader sending the other nodes' reports for a while."""
+        """Have the leader send the other nodes' reports to this node for the next `WATCH_S` seconds."""
         self._watched_at = self._clock.monotonic()
 
     @property
     def is_watched(self) -> bool:
+        """Whether this node wants the other nodes' reports, because `keep_watching` was called recently."""
         return self._clock.monotonic() - self._watched_at < WATCH_S
 
     def _view(self, node: str, now: float) -> NodeView:
@@ -175,7 +194,7 @@ class NodeStatuses:
         online = silent is not None and silent < OFFLINE_AFTER_S
         member = self._replica.state.members[node]
         if member.vote_released and node != self._replica.node_id:
-            online = False  # it would take new tasks into its sleep
+            online = False  # The node is stopping or going to sleep, so it must get no new tasks.
         vanished = False
         if self._leading_since is not None:
             reported = self._reported_at.get(node, float("-inf")) >= self._leading_since
@@ -188,8 +207,7 @@ class NodeStatuses:
 
 
 class LostNodeMonitor:
-    """Marks and removes lost members. Runs on every node, but acts only on the leader. The times (s) apply unless the cluster
-    has its own. `is_private`: see `HomeNetworks`."""
+    """Marks silent members as lost, and later removes them. Runs on every node, but acts only on the leader."""
 
     def __init__(
         self,
@@ -205,12 +223,15 @@ class LostNodeMonitor:
         self._node_status = node_status
         self._clock = clock
         self._is_private = is_private
+        """Returns whether this node is a laptop away from home; see `HomeNetworks`."""
         self._private_at = -math.inf
         self._node_timeout = node_timeout
+        """Seconds of silence until a member is lost, unless the cluster's settings have a value."""
         self._forget_after = forget_after
+        """Seconds until a lost member is removed, unless the cluster's settings have a value."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Check the members once a second while this node leads, until cancelled."""
         while True:
             await asyncio.sleep(until_next(MEMBER_CHECK_INTERVAL_S))
             if not (self._replica.is_active_leader and (status := self._replica.status)):

@@ -1,8 +1,9 @@
 """Remove a node: say what that costs, take its vote, and redirect the tasks that name it.
 
-One command removes the node, changes the settings and records where its files go. Rewriting 100,000 tasks in that command would
-block every node for seconds. So the same log entry redirects the first few hundred, and the leader redirects the others, as
-well as those that arrive later from a node that was away.
+To redirect a task is to replace the removed node in its options, such as `deliver_to`. One command removes the node, changes
+the settings and records where its files go. Rewriting 100,000 tasks in that command would block every node for seconds. So
+the same log entry redirects only the first few hundred. The leader redirects the rest, and also tasks that arrive later from
+a node that was away.
 """
 
 import asyncio
@@ -46,19 +47,20 @@ from ariacluster_node.system.concurrency import WakeEvent
 log = structlog.get_logger()
 
 REDIRECTS_PER_ENTRY = 250
-"""Tasks that one log entry redirects. Applying it takes about 20 ms."""
+"""Number of tasks in which one log entry replaces a removed node. Applying such an entry takes about 20 ms."""
 
 TASKS_PER_STEP = 2_000
-"""Tasks that the leader checks before others get a turn on the event loop."""
+"""Number of tasks that the leader checks for removed nodes before it yields to the event loop."""
 
 INTERVAL_S = 2.0
-"""Maximum seconds until a new leader goes on with the redirects."""
+"""Seconds between the leader's checks for tasks that still name a removed node."""
 
 MIN_PAUSE_S = 0.1
+"""Shortest pause between two such checks, in seconds, however often the members change."""
 
 
 class NodeRemoval:
-    """Plans and makes removals on request. `run` acts only on the leader."""
+    """Previews and carries out the removal of a node. On the leader, `run` then redirects the tasks that still name it."""
 
     def __init__(
         self,
@@ -74,15 +76,17 @@ class NodeRemoval:
         self._cluster_status = cluster_status
         self._clock = clock
         self._unchecked: set[str] | None = None
-        """The tasks that have changed since the leader has last checked them. None stands for all."""
+        """The ids of the tasks that have changed since the leader last checked them for removed nodes. None means all tasks."""
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
     # -- plan -----------------------------------------------------------------------------------------------------
 
     async def needs_recovery(self, name_or_id: str) -> bool:
-        """Return whether the cluster has no majority, and this node is one of the missing voters. Raises `NoQuorum` if only
-        others are missing, because those may come back."""
+        """Return whether removing the named node takes a recovery: the cluster has no majority, and that node is missing.
+
+        Raises `NoLeader` or `NoQuorum` if the majority is lost because of other nodes, which may come back.
+        """
         try:
             await self._replica.catch_up()
         except (NoLeader, NoQuorum):
@@ -94,12 +98,15 @@ class NodeRemoval:
         return False
 
     async def plan(self, name_or_id: str, *, needs_recovery: bool) -> RemovalResource:
-        """Return the effects of `remove`. Needs recent status reports. Raises `NotFound` or `Conflict`."""
+        """Describe what removing this node would change, without changing anything.
+
+        The caller must have made sure that the nodes' status reports are recent. Raises `NotFound` or `Conflict`.
+        """
         state, removed = self._replica.state, self._find(name_or_id)
         member, others = state.members.get(removed.id), self._members_without(removed)
         if not others:
             raise Conflict("refused.only_node", node=removed.name)
-        # Any target but the node's own name changes everything that names it.
+        # The user has not chosen a target yet. Any placeholder will do to count the tasks and settings that name the node.
         redirection = Redirection(others, [replace(removed, deliver_to=STAY)])
         plan = RemovalResource(
             node=NamedId(removed.id, removed.name),
@@ -125,7 +132,10 @@ class NodeRemoval:
         return list(others.values())
 
     def _targets(self, members: list[Member]) -> list[str]:
-        """Return the names of the members that store files, or their ids if they share a name."""
+        """Return the members that could receive the removed node's deliveries, this node first.
+
+        Each is given by its name, or by its id if the name is not unique.
+        """
         names = [member.name for member in members]
         ordered = sorted(members, key=lambda member: (member.id != self._replica.node_id, member.name))
         storing = (member for member in ordered if not member.is_drained_at_start)
@@ -134,8 +144,11 @@ class NodeRemoval:
     # -- remove ---------------------------------------------------------------------------------------------------
 
     async def remove(self, name_or_id: str, *, force: bool, deliver_to: str | None = None) -> RemovedMember:
-        """Remove a node from the cluster, with its vote. Its tasks run elsewhere. An online node is removed only by `force`.
-        `deliver_to`: see `RemovedMember`. Needs recent status reports."""
+        """Remove a node from the cluster and take its vote. Its tasks move to other nodes.
+
+        A node that is online is removed only with `force`. `deliver_to` is the new target for files that were to be delivered
+        to the node; see `RemovedMember`. The caller must have made sure that the nodes' status reports are recent.
+        """
         state, removed = self._replica.state, self._find(name_or_id)
         member, others = state.members.get(removed.id), self._members_without(removed)
         if member and self._node_actions.is_online(member) and not force:
@@ -169,9 +182,9 @@ class NodeRemoval:
         return self._replica.was_removed
 
     def _must_hand_over(self, member: Member) -> bool:
-        """Return whether the other voters may lack a majority without this member.
+        """Return whether this member must give up its vote before its removal, so that the other voters keep a majority.
 
-        That holds for every voter that runs: another one may have failed a moment ago, and still look online.
+        That holds for every voter that is online, because another voter may have failed a moment ago and still look online.
         """
         status = self._replica.consensus.status()
         if member.id not in status.voters:
@@ -180,7 +193,10 @@ class NodeRemoval:
         return member.id in online or 2 * len(online.intersection(status.voters)) <= len(status.voters)
 
     async def _take_vote(self, member: Member) -> None:
-        """Have the member hand over the lead and its vote. After its removal it couldn't, because nobody talks to it."""
+        """Have the member hand over the lead and its vote, and wait for that. Raises `Conflict` if no other node takes over.
+
+        The member couldn't do that after its removal, because no node talks to it then.
+        """
         await self._replica.change(SetRemoving(member.id, True))
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
@@ -193,7 +209,7 @@ class NodeRemoval:
     # -- redirect the remaining tasks -----------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """While this node leads, redirect the tasks that still name a removed node. Runs until cancelled."""
         while True:
             await self._wake.wait(INTERVAL_S, at_least=MIN_PAUSE_S)
             if not self._replica.is_active_leader or self._replica.standalone:
@@ -240,7 +256,7 @@ def _first_redirects(tasks: list[Task], redirection: Redirection) -> list[Redire
 def _with_tasks(
     plan: RemovalResource, tasks: Iterable[Task], removed: RemovedMember, others: list[Member], redirection: Redirection
 ) -> RemovalResource:
-    """Return the plan with its numbers about tasks. It reads all of them, so it runs in a thread."""
+    """Return `plan` with the numbers of the tasks that the removal affects. Reads all tasks, so call it in a thread."""
     folders = {member.folder for member in others}
     takes_folder_along = bool(removed.folder) and removed.folder not in folders
     lost: list[Task] = []

@@ -1,4 +1,4 @@
-"""Send requests to the other nodes: `PeerClient` lists them, and `HttpPeerClient` sends them over mutual TLS."""
+"""Send requests to the other nodes. `PeerClient` is the interface, and `HttpPeerClient` implements it over mutual TLS."""
 
 import asyncio
 import hashlib
@@ -61,7 +61,11 @@ LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
 
 FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.0)
-"""The file of a running download may pause; a node that lost its power does not end the connection."""
+"""Timeouts for reading a file from another node.
+
+The limit for silence is long, because the file of a running download may pause. It is needed because a node that has lost
+power doesn't close the connection.
+"""
 
 FILE_BUFFER = 128 * 1024
 """Bytes of a file that are read ahead for each reader."""
@@ -70,19 +74,22 @@ WAKE_BYTES = 256 * 1024
 """Bytes of a large response that the kernel collects before it wakes the event loop."""
 
 TLS_RECORD_BYTES = 16 * 1024 + 256
-"""The largest record (RFC 8446, section 5.2)."""
+"""Size of the largest TLS record (RFC 8446, section 5.2)."""
 
 DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
-"""Long enough for 15 MiB over slow Wi-Fi."""
+"""Timeout for sending or fetching a document, such as a torrent file. It is enough for 15 MiB over slow Wi-Fi."""
 
 DESCRIBE_TIMEOUT = aiohttp.ClientTimeout(total=900.0, sock_connect=3.0)
-"""For a hand-off or a proof, the other node reads its files before it answers: minutes for a huge torrent on a slow disk."""
+"""Timeout for requests for which the other node first reads whole files, as for a hand-off or to prove a copy.
+
+That takes minutes for a huge torrent on a slow disk.
+"""
 
 BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=60.0, sock_connect=3.0, sock_read=20.0)
-"""A block takes long over a slow uplink; a dead node does not even accept the connection."""
+"""Timeouts for fetching one block of a file. Reading may be slow, but connecting fails fast, to detect a dead node."""
 
 STREAM_TIMEOUT_S = 2.0
-"""Time limit for opening a report stream."""
+"""Seconds allowed for opening the stream of status reports to the leader."""
 
 STREAM_CLOSE_TIMEOUT = aiohttp.ClientWSTimeout(ws_close=0.5)
 
@@ -90,7 +97,7 @@ HEARTBEAT_S = 3.0
 """Seconds of silence before the leader is pinged. The stream is lost if no answer comes within half of that."""
 
 MAX_NODES = 1000
-"""Nodes taken from one answer."""
+"""Limit for the nodes that are accepted from one answer of another node."""
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
@@ -99,32 +106,35 @@ MAX_LOCATION_BYTES = 8 * 1024
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
 _NETWORK_ERRORS = (aiohttp.ClientError, TimeoutError, OSError, ValueError)
-"""`ValueError`: the address or path is one that this node must not send a request to."""
+"""Errors that mean that a request got no answer. `ValueError` stands for an address or path that this node must not use."""
 
 
 class FilesKind(StrEnum):
     """Which files of a task another node is asked for."""
 
     STORED = "stored"
+    """The finished files."""
     SUSPECT = "suspect"
-    """The same, but each block is checked before it is sent."""
+    """The finished files, which may be damaged: the other node checks each block before it sends it."""
     PROVEN = "proven"
-    """The same, but the node hashes and checks the whole copy first."""
+    """The finished files, after the other node has hashed and checked its whole copy."""
     ARRIVING = "arriving"
-    """Those that it is getting itself."""
+    """The files of a copy that the other node is still receiving itself."""
     RUNNING = "running"
+    """The files of a download that is running on the other node."""
     PARTIAL = "partial"
     """The partial download that an attempt on the asking node continues."""
 
 
 class FilesRef(NamedTuple):
-    """Files on another node. `version`: the id of their manifest, the number of the attempt, or the path of a group's
-    running file. `folder`: the one that must have them for a proof."""
+    """Names the files of one task on another node."""
 
     task_id: str
     kind: FilesKind
     version: str
+    """Depending on `kind`: the id of the files' manifest, the number of the attempt, or the path of a group's running file."""
     folder: str = ""
+    """For a proof of a copy: the id of the download folder that must have the files."""
 
 
 class ReportStream(Protocol):
@@ -144,7 +154,7 @@ class ReportStream(Protocol):
 
 
 class PeerResponse:
-    """Response of another node. Header names are case-insensitive."""
+    """The streamed response of another node. Header names are case-insensitive."""
 
     def __init__(self, response: aiohttp.ClientResponse, api_address: str) -> None:
         self.status = response.status
@@ -153,7 +163,7 @@ class PeerResponse:
         self._api_address = api_address
 
     async def blocks(self) -> AsyncIterator[bytes]:
-        """Yield the body as it arrives. `Unavailable` if the connection is lost."""
+        """Yield the body as it arrives. Raises `Unavailable` if the connection is lost."""
         try:
             async for block in self._response.content.iter_any():
                 yield block
@@ -185,17 +195,25 @@ class PeerClient(Protocol):
         """Return the certificate (DER) of the node at this address, without checking it."""
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
-        """Ask the node with exactly this certificate to admit this one."""
+        """Ask the node at this address to admit this node. The request is sent only if that node has `certificate`."""
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
-        """Introduce this node; returns the other node first, then the nodes that it knows. `pinned`: only a member."""
+        """Send this node's description, and return the other node's description followed by the nodes that it knows.
+
+        With `pinned`, the other node must have the certificate of a member.
+        """
 
     async def is_private(self, api_address: str) -> bool:
-        """Ask a member whether it is away from home. `Unavailable` unless the member itself has this address."""
+        """Ask a member whether it is a laptop away from its home network.
+
+        Raises `Unavailable` if another machine has only forwarded the connection to the member.
+        """
 
     async def locate_member(self, api_address: str) -> NodeInfo:
-        """Return the member that answers at this address. If another machine has passed the connection on, the result has
-        the address that the member itself names."""
+        """Return the description of the member that answers at this address.
+
+        If another machine has only forwarded the connection, the result has the address that the member itself names.
+        """
 
     def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
         """Open a stream of status reports to the leader, for as long as the block runs.
@@ -207,7 +225,7 @@ class PeerClient(Protocol):
         """Fetch what the aria2c of that node reports about a running task."""
 
     async def fetch_files(self, api_address: str, task_id: str, query: str = "") -> TaskFilesResource:
-        """List the files of a task that are on that node. `query`: that of the URL, with its `?`."""
+        """List the files of a task that are on that node. `query` is the query string of the URL, including the `?`."""
 
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
@@ -218,29 +236,41 @@ class PeerClient(Protocol):
         """
 
     async def open_relay(self, api_address: str, task_id: str, request: bytes) -> PeerResponse:
-        """Send a `RelayRequest` in JSON. The response has at least one byte, and the caller closes it."""
+        """Ask the node to fetch data from an origin server for this node. `request` is a `RelayRequest` in JSON.
+
+        The response has at least one byte, and the caller must close it.
+        """
 
     async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
-        """List files for a transfer. Raises `NotReady` while that node has not applied the attempt yet, or its aria2c still
-        writes to a partial download: ask again. `NotFound` if it has no such files."""
+        """List the files of a task on that node, in order to transfer them.
+
+        Raises `NotFound` if the node has no such files. Raises `NotReady` if the caller should ask again: the node has not
+        applied the attempt yet, or its aria2c still writes to the partial download.
+        """
 
     async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
-        """See `Source.read`. Errors as `fetch_listing`; `Conflict` if the file has changed since its download."""
+        """Read up to `length` bytes at `offset` of the file with this number in the listing; see `Source.read`.
+
+        Raises the errors of `fetch_listing`, and `Conflict` if the file has changed since its download.
+        """
 
     async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
-        """See `Source.digests`. Errors as `read_data`."""
+        """Fetch the digests of a file's blocks, from block `first` on; see `Source.digests`. Raises like `read_data`."""
 
     async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[int, bytes]:
-        """See `StoredFiles.small_files`."""
+        """Fetch the contents of several small files of a group in one request; see `StoredFiles.small_files`."""
 
     async def fetch_rows(self, api_address: str, request: RowsRequest) -> Rows:
-        """See `StoredFiles.rows`."""
+        """Fetch a part of the manifest that the node has for a group; see `StoredFiles.rows`."""
 
     async def check_copy(self, api_address: str, task_id: str) -> None:
         """Return once that node has checked its copy of the task, and reported what is wrong with it."""
 
     async def check_shared(self, api_address: str, folder: str) -> None:
-        """Like `check_copy`, for the files that the folder with this id has, too."""
+        """Let that node check its copies that are damaged or also exist elsewhere, like `check_copy`.
+
+        `folder` is the id of the download folder whose tasks are checked.
+        """
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
@@ -256,7 +286,10 @@ class PeerClient(Protocol):
 
 
 class _Response(aiohttp.ClientResponse):
-    """Remembers the IP address that answered, and refuses redirects: `ws_connect` has no option for that."""
+    """A response that remembers the IP address that answered, and that refuses redirects.
+
+    Redirects are refused here because `ws_connect` has no option for that.
+    """
 
     source = ""
 
@@ -270,15 +303,16 @@ class _Response(aiohttp.ClientResponse):
 
 
 class _Reply(NamedTuple):
-    """A successful response. `source`: the IP address that answered."""
+    """A successful response whose body has been read."""
 
     body: bytes
     headers: Mapping[str, str]
     source: str
+    """The IP address that answered."""
 
 
 class _NotAMember(aiohttp.ClientError):
-    """The server's certificate is not pinned."""
+    """The server's certificate is not in the member list."""
 
 
 class _MemberConnector(aiohttp.TCPConnector):
@@ -311,21 +345,26 @@ class _MemberConnector(aiohttp.TCPConnector):
 
 
 _Security = Literal["mutual", "plain"] | aiohttp.Fingerprint
-"""How a request is sent. With a fingerprint: over TLS to exactly that server, without this node's certificate."""
+"""How a request is protected: mutual TLS between members, plain HTTP, or TLS to the server with a given fingerprint.
+
+With a fingerprint, this node shows no certificate of its own.
+"""
 
 
-class HttpPeerClient:
-    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`. `cluster` returns `Membership.fingerprint`."""
+class HttpPeerClient(PeerClient):
+    """Sends the requests of `PeerClient` over HTTP, with the certificates of `peer_tls`."""
 
     def __init__(
         self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None, cluster: Callable[[], str] = str
     ) -> None:
         self._cluster = cluster
+        """Returns the fingerprint of this node's cluster (`Membership.fingerprint`), which each request carries."""
         self._peer_tls = peer_tls
         self._peer_addresses = peer_addresses or PeerAddresses()
         self._session: aiohttp.ClientSession | None = None
 
     async def start(self) -> None:
+        """Open the pool of connections. Call this before the first request."""
         connector, loop = _MemberConnector(self._peer_tls), asyncio.get_running_loop()
 
         def on_members_changed() -> None:
@@ -340,6 +379,7 @@ class HttpPeerClient:
         )
 
     async def stop(self) -> None:
+        """Close all connections. Later requests raise `Unavailable`."""
         if self._session is not None:
             self._unwatch()
             await self._session.close()
@@ -367,7 +407,8 @@ class HttpPeerClient:
         reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT, server)
         response = _decode(reply.body, JoinResponse, api_address)
         membership = response.membership
-        # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
+        # Keep even the addresses that this node must not use: without peers, it would start a log of its own. Each address is
+        # checked again when a connection is made.
         if contains(LOOPBACK, reply.source):
             for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
                 self._peer_addresses.accept(reply.source, [address])
@@ -487,9 +528,8 @@ class HttpPeerClient:
         **numbers: int,
     ) -> bytes:
         path = route.format(id=ref.task_id, index=numbers.pop("index", 0))
-        query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder} | {
-            name: str(n) for name, n in numbers.items()
-        }
+        query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder}
+        query |= {name: str(number) for name, number in numbers.items()}
         reply = await self._request("GET", api_address, path, query=query, timeout=timeout, max_bytes=max_bytes)
         if not 0 < len(reply.body) <= max_bytes:
             raise Unavailable("peer.wrong_length", address=api_address)
@@ -580,7 +620,7 @@ class HttpPeerClient:
         """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
         host, port = await self._peer_addresses.check(api_address)
         path, _, query = target.partition("?")
-        if ".." in unquote(path).split("/"):  # ids in the path come from the log
+        if ".." in unquote(path).split("/"):  # The ids in the path come from the log, which is untrusted input.
             raise ValueError("invalid path")
         authority = URL.build(scheme=scheme, host=host, port=port).raw_authority
         return URL.build(scheme=scheme, authority=authority, path=path, query_string=query, encoded=True)
@@ -641,8 +681,8 @@ class HttpPeerClient:
             raise _no_answer(api_address, error) from None
 
 
-class HttpReportStream:
-    """Implement `ReportStream` over a WebSocket."""
+class HttpReportStream(ReportStream):
+    """The stream of status reports to the leader, over a WebSocket."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
         self._socket = socket
@@ -673,7 +713,10 @@ class HttpReportStream:
 
 
 def _is_direct(location: Location, source: str, api_address: str) -> bool:
-    """Return whether the member itself has the address. A stranger can't read a connection, but can pass it on."""
+    """Return whether the member has answered at `api_address` itself, and not through another machine.
+
+    A stranger can't read a TLS connection, but can forward it to a member.
+    """
     return (ip_of(location.address), location.port) == (ip_of(source), int(api_address.rpartition(":")[2]))
 
 
@@ -696,21 +739,23 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
             parts.append(part)
             left -= len(part)
             missing = (response.content_length or 0) - response.content.total_bytes
-            # An incomplete record has left the kernel, but can't be decrypted yet. Waiting for its bytes would never end.
+            # Up to one TLS record may have left the kernel without being decrypted yet. Waiting for those bytes would hang.
             wake_after(min(WAKE_BYTES, missing - TLS_RECORD_BYTES))
     return b"".join(parts)
 
 
 @contextmanager
 def _wake_threshold(response: aiohttp.ClientResponse) -> Iterator[Callable[[int], None]]:
-    """Yield a function that sets how many bytes the kernel collects before it wakes the event loop. Otherwise, each packet of
-    a slow link costs a turn of the loop."""
+    """Yield a function that sets how many bytes the kernel collects before it wakes the event loop (`SO_RCVLOWAT`).
+
+    Without that, each packet of a slow link costs one iteration of the event loop.
+    """
     transport = response.connection.transport if response.connection else None
     sock = transport.get_extra_info("socket") if transport else None
 
     def wake_after(count: int) -> None:
         if sock is not None:
-            with suppress(OSError):  # it has been closed
+            with suppress(OSError):  # The socket may have been closed.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, count))
 
     try:
@@ -726,7 +771,10 @@ def _no_answer(api_address: str, error: Exception) -> Unavailable:
 
 
 def error_of_peer(status: int, body: bytes) -> AriaClusterError:
-    """Return the error in the response of another node. Its internal errors are not ours: it is unavailable."""
+    """Return the error that the response of another node describes.
+
+    An internal error of that node becomes `Unavailable`, so that this node doesn't report it as a bug of its own.
+    """
     error = error_of(status, body)
     if error.status != 500:
         return error

@@ -15,13 +15,13 @@ from ariacluster_node.storage.interface import Listing
 Message = TypeVar("Message", bound=msgspec.Struct)
 
 MAX_REPORT = 4 * 1024 * 1024
-"""Bytes of a report; enough for 30,000 downloads."""
+"""Largest size of an encoded status report, in bytes. It is enough for 30,000 downloads."""
 
 MAX_OVERVIEW = 16 * 1024 * 1024
-"""Bytes of an overview; far more than 64 busy nodes need."""
+"""Largest size of an encoded `Overview`, in bytes. It is far more than 64 busy nodes need."""
 
 MAX_LISTING = 64 * 1024 * 1024
-"""Bytes of a `Listing`; enough for 300,000 files, or for the digests of 8 TB."""
+"""Largest size of an encoded `Listing`, in bytes. It is enough for 300,000 files, or for the digests of 8 TB."""
 
 STREAM_REFUSED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
@@ -31,37 +31,41 @@ SpeedSamples = dict[int, dict[str, tuple[int, int]]]
 
 
 class ReportFrame(msgspec.Struct, frozen=True, array_like=True):
-    """Sent to the leader once a second. `watching`: request an overview in return."""
+    """The message with which a node sends its status report to the leader, once a second."""
 
     report: StatusReport
     watching: bool = False
+    """Whether the node wants an `Overview` in return."""
 
 
 class ReceivedReport(msgspec.Struct, frozen=True, array_like=True):
-    """A report and its age in seconds."""
+    """A node's status report as the leader passes it on, with the seconds since the leader received it."""
 
     report: StatusReport
     age: float
 
 
 class Overview(msgspec.Struct, frozen=True, array_like=True):
-    """Latest reports of all other nodes, sent by the leader on request. `speed_share`: the node's part of the cluster's speed
-    limit in bytes/s; 0: none. `upload_share`: the same for uploads. `speeds`: those since the last overview."""
+    """The leader's answer to a node's status report: the latest reports of all other nodes, and the node's speed limits."""
 
     nodes: tuple[ReceivedReport, ...]
     speed_share: int = 0
+    """The node's part of the cluster's download speed limit, in bytes/s; 0 if there is no limit."""
     upload_share: int = 0
+    """The node's part of the cluster's upload speed limit, in bytes/s; 0 if there is no limit."""
     speeds: SpeedSamples = {}
+    """The speeds of all nodes in the seconds since the last overview, for charts."""
 
 
 class Location(msgspec.Struct, frozen=True):
-    """Where a member is: the IP address and port at which it received the question, and whether it is away from home."""
+    """A member's answer to the question where it is: the IP address and port at which the request arrived."""
 
     address: str
     port: int
     private: bool
+    """Whether the member is a laptop away from its home network."""
     node: NodeInfo | None = None
-    """Its announcement, which nobody else can have sent on this connection."""
+    """The member's description of itself. Unlike an mDNS announcement, it can't be forged, because it comes over mutual TLS."""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -71,23 +75,27 @@ _listing_decoder = msgspec.msgpack.Decoder(Listing)
 
 
 def encode(message: ReportFrame | Overview | Listing) -> bytes:
+    """Return the message as MessagePack."""
     return _encoder.encode(message)
 
 
 def decode_report(data: bytes) -> ReportFrame:
+    """Decode a node's status report. Raises `InvalidInput` if the data is malformed."""
     return _decode(_report_decoder, data)
 
 
 def decode_overview(data: bytes) -> Overview:
+    """Decode the leader's overview. Raises `InvalidInput` if the data is malformed."""
     return _decode(_overview_decoder, data)
 
 
 def decode_listing(data: bytes) -> Listing:
+    """Decode the list of files for a transfer. Raises `InvalidInput` if the data is malformed."""
     return _decode(_listing_decoder, data)
 
 
 def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:
-    """Raise `InvalidInput` if the data is malformed."""
+    """Decode a MessagePack message. Raises `InvalidInput` if the data is malformed."""
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError) as error:

@@ -1,7 +1,7 @@
-"""The speeds of all nodes in the last five minutes, for charts.
+"""Keep the speeds of all nodes in the last five minutes, for charts.
 
-A node records the reports that it receives, and the leader passes its samples on with each overview. They are only in memory,
-and a second without traffic has none.
+A node records the reports that it receives, and the leader passes its samples on with each overview. The samples are kept
+only in memory, and a second without traffic has no sample.
 """
 
 from ariacluster.protocol.cluster_resources import SpeedHistoryResource
@@ -11,20 +11,27 @@ from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.system.clock import Clock
 
 SPAN_S = 300
+"""Seconds of history that are kept."""
 
 DELAY_S = 2
-"""Reports may be this late. Newer seconds are incomplete, so they would look like a drop in speed."""
+"""Seconds by which the charts lag behind, because reports may be this late.
+
+Newer seconds are incomplete, so they would look like a drop in speed.
+"""
 
 
 class SpeedHistory:
+    """The download and upload speed of each node in each of the last `SPAN_S` seconds."""
+
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._samples: SpeedSamples = {}
-        self._busy_at: dict[str, int] = {}  # the second of each node's last report, if that had traffic
+        self._busy_at: dict[str, int] = {}
+        """The second in which each node's last report arrived, by node id; only for reports that showed traffic."""
 
     @property
     def end(self) -> int:
-        """The last complete second since the epoch."""
+        """The newest second for which all reports should have arrived, in seconds since the epoch."""
         return self._clock.now() // 1000 - DELAY_S
 
     def record(self, report: StatusReport) -> None:
@@ -46,9 +53,11 @@ class SpeedHistory:
         self._samples = {second: speeds for second, speeds in self._samples.items() if abs(end - second) < SPAN_S}
 
     def after(self, start: int) -> SpeedSamples:
+        """Return the samples that are newer than `start`, which is in seconds since the epoch."""
         return {second: speeds for second, speeds in self._samples.items() if second > start}
 
     def resource(self) -> SpeedHistoryResource:
+        """Return the history for the API: one value per second, the oldest first, and 0 where there is no sample."""
         end = self.end
         seconds = [self._samples.get(second, {}) for second in range(end - SPAN_S + 1, end + 1)]
         nodes = sorted({node for speeds in seconds for node in speeds})

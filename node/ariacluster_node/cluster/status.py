@@ -46,20 +46,23 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
-"""States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
+"""States of tasks that continue by themselves. A draining node waits for these, but not for paused or failed tasks."""
 
 
 MAX_NAMED_COPIES = 3
-"""Enough to recognize what a node has. The list of files shows all."""
+"""Number of downloads that a warning names when a node has their only copy. The list of files shows all."""
 
 
 class DrainProgress:
-    """Tracks the files on each node that another node has yet to fetch: partial downloads and deliveries. The first call
-    reads the whole state; later ones use its changes."""
+    """Tracks the partial downloads and deliveries that other nodes must still fetch before a draining node can stop.
+
+    The first call reads the whole state. After that, the index follows the changes of the state.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._left: defaultdict[str, dict[str, None]] | None = None
+        """The ids of such tasks, by the node that has their files. The inner dicts are ordered sets. None until first used."""
         replica.watch(self._on_applied)
 
     def left_on(self, node: str) -> Collection[str]:
@@ -83,30 +86,40 @@ class DrainProgress:
 
 
 def _left_on(task: Task) -> str | None:
+    """Return the id of the node that has files of this task which another node must still fetch, if any."""
     if task.state is TaskState.DELIVERING:
         return task.node
     return task.data_node if task.state in UNFINISHED and task.data_node != task.assigned_to else None
 
 
 class _Holders(NamedTuple):
-    """Ids of folders. `occupied`: those with any file of a task. `safe`: those that have all its files, and will keep them."""
+    """The ids of the download folders that have files of a task."""
 
     occupied: tuple[str, ...]
+    """The folders that have any file of the task."""
     safe: tuple[str, ...]
+    """The folders that have all files of the task, and will keep them."""
 
 
 class OnlyCopies:
-    """Tracks which downloads have their files in which folders. The first call reads the whole state; later ones use its
-    changes. Tasks are grouped by all their folders, because a folder stops counting when its last node is removed."""
+    """Finds the downloads whose files would be unavailable if a node stopped.
+
+    The first call reads the whole state. After that, the index follows the changes of the state. Tasks are grouped by all
+    their folders, because a folder stops counting when its last node is removed.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._tasks: defaultdict[_Holders, dict[str, None]] | None = None
+        """The ids of tasks, by the folders that have their files. The inner dicts are ordered sets. None until first used."""
         self._bytes: defaultdict[_Holders, int] = defaultdict(int)
         replica.watch(self._on_applied)
 
     def on(self, node: str, online: Collection[str]) -> OnlyCopiesResource | None:
-        """Return the downloads that no other `online` node keeps, not counting those that drain; None if there are none."""
+        """Describe the downloads that have files on `node`, and no complete copy on another `online` node.
+
+        Copies on draining nodes don't count. Returns None if there is no such download.
+        """
         state = self._replica.state
         if self._tasks is None:
             self._tasks, self._bytes = defaultdict(dict), defaultdict(int)
@@ -115,7 +128,11 @@ class OnlyCopies:
         own = state.members[node].folder
         staying = folders_of({key: member for key, member in state.members.items() if key != node and key in online})
         others = {key for key, folder in staying.items() if folder.takes_files}
-        groups = {key: ids for key, ids in self._tasks.items() if own in key.occupied and others.isdisjoint(key.safe)}
+        groups = {
+            holders: task_ids
+            for holders, task_ids in self._tasks.items()
+            if own in holders.occupied and others.isdisjoint(holders.safe)
+        }
         first = islice((task_id for ids in groups.values() for task_id in ids), MAX_NAMED_COPIES)
         if not (names := [shorten(name_of(state.tasks[task_id]), MAX_NAME_CHARS) for task_id in first]):
             return None
@@ -130,6 +147,7 @@ class OnlyCopies:
                 self._count(before, after)
 
     def _count(self, before: Task | None, after: Task | None) -> None:
+        """Update the index for a task that has changed. `before` is None for a new task, and `after` for a removed one."""
         assert self._tasks is not None
         if before and (folders := _holders_of(before)).occupied:
             self._tasks[folders].pop(before.id, None)
@@ -140,14 +158,14 @@ class OnlyCopies:
 
 
 def _holders_of(task: Task) -> _Holders:
-    if task.listing and not task.attempt:  # a group has its copies before it has any file
+    if task.listing and not task.attempt:  # A group that has never run already lists copies, but has no files yet.
         return _Holders((), ())
     safe = (copy.folder for copy in task.copies if copy.state is CopyState.STORED and not copy.surplus)
     return _Holders(tuple(occupied_folders(task)), tuple(safe))
 
 
 class ClusterStatus:
-    """Resources of the cluster and its nodes, from the cluster state and the latest status reports."""
+    """Builds the API's descriptions of the cluster and its nodes, from the state and the nodes' latest status reports."""
 
     def __init__(
         self,
@@ -179,11 +197,15 @@ class ClusterStatus:
 
     def nodes(self) -> list[NodeResource]:
         """Return all members, sorted by name. A removed node lists only itself, because it no longer hears of the others."""
-        replica, views = self._replica, sorted(self._node_status.views(), key=lambda v: (v.member.name, v.member.id))
+        replica = self._replica
+        views = sorted(self._node_status.views(), key=lambda view: (view.member.name, view.member.id))
         return [self._node(view) for view in views if not replica.was_removed or view.member.id == replica.node_id]
 
     def node(self, name_or_id: str, *, before_stop: bool = False) -> NodeResource:
-        """Return a member by its id or unique name. `before_stop`: with the warnings of a node that is draining."""
+        """Return a member by its id or unique name.
+
+        With `before_stop`, the result also says what stopping the node would cost: the majority, or the only copy of files.
+        """
         return self._node(self._node_status.view(self._node_actions.find(name_or_id).id), before_stop=before_stop)
 
     def status(self) -> StatusResource:
@@ -275,29 +297,35 @@ class ClusterStatus:
         )
 
     def recovery_refusal(self, gone: NamedId | None = None) -> str:
-        """Return the message that only an owner may recover the cluster. `gone`: the node that the user wants to remove."""
+        """Return the message that only an owner may recover the cluster, with the command for the owner.
+
+        `gone` is the dead node that the user has tried to remove, if any.
+        """
         command = removal_command(self._replica.state, gone)
         return message("recover.owner_needed", node=self._local_node.member.name, command=command)
 
     def _missing(self) -> list[NamedId]:
+        """Return the voters that this node can't reach."""
         status, membership = self._replica.status, self._local_node.membership
         missing = status.missing if status else ()
-        if status and membership and self._replica.standalone and not status.voters:  # it has never got the log
+        if status and membership and self._replica.standalone and not status.voters:
+            # This node has never received the log, so it knows no voters. All other members count as missing.
             missing = tuple(node for node in membership.peers if node != status.me)
         return [NamedId(node, self._replica.state.name_of(node)) for node in missing]
 
     def _other_clusters(self) -> list[tuple[NodeInfo, ...]]:
-        """Return the nodes of each other cluster."""
-        return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_outdated, nodes))]
+        """Return the nodes of each other cluster of the same name that is worth telling the user about."""
+        return [nodes for nodes in self._cluster_merge.other_clusters() if not all(map(self._is_irrelevant, nodes))]
 
-    def _is_outdated(self, announced: NodeInfo) -> bool:
-        """Return whether a node has joined this cluster since its announcement, has died in one that has joined since, or is
-        about to stop."""
+    def _is_irrelevant(self, announced: NodeInfo) -> bool:
+        """Return whether a node that announces another cluster is no sign that this other cluster lives on."""
         state = self._replica.state
         if announced.temporary:
-            return True
+            return True  # A temporary node stops soon, and its cluster ends with it.
         if announced.node_id in state.members:
+            # A member that is online has joined us since it sent the announcement.
             return self._node_status.view(announced.node_id).online
+        # An announcement outlives its node. This node's cluster has merged into ours, and the node itself was removed.
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _node(self, view: NodeView, *, before_stop: bool = False) -> NodeResource:
@@ -316,16 +344,19 @@ class ClusterStatus:
         if resource.download_speed and view.report:
             # The state knows at once that a download was paused or removed. The report is up to two seconds older.
             reported = ((state.tasks.get(task_id), progress) for task_id, progress in view.report.tasks.items())
-            stopped = sum(one.speed for task, one in reported if not (task and (task.assigned_to or task.result)))
+            stopped = sum(
+                progress.speed for task, progress in reported if not (task and (task.assigned_to or task.result))
+            )
             resource = msgspec.structs.replace(resource, download_speed=max(0, resource.download_speed - stopped))
         if not before_stop and (not draining or resource.stays_drained):
             return resource
         is_needed = view.online and self._is_needed_for_majority(node)
-        only_copies = self._only_copies.on(node, {one.member.id for one in self._node_status.views() if one.online})
+        online = {other.member.id for other in self._node_status.views() if other.online}
+        only_copies = self._only_copies.on(node, online)
         return msgspec.structs.replace(resource, needed_for_majority=is_needed, only_copies=only_copies)
 
     def _is_needed_for_majority(self, node: str) -> bool:
-        """Return whether the other members would be left without a leader after a normal stop of this one."""
+        """Return whether the other members would be left without a leader after a normal stop of `node`."""
         voters, members = self._replica.status.voters if self._replica.status else (), self._replica.state.members
         if node not in voters or len(members) < 2:
             return False

@@ -27,19 +27,24 @@ VOTER_INTERVAL_S = 1.0
 """Seconds between checks of the voters if nothing changes."""
 
 BUSY_INTERVAL_S = 0.05
-"""Seconds between checks while the voters change or a new leader waits for its lease. Short, because a stopping node waits for
-the result."""
+"""Seconds between checks while the voters change, or while a new leader waits for its lease.
+
+The interval is short, because a node that is stopping waits for the result.
+"""
 
 STEP_TIMEOUT_S = 1.0
-"""Time limit for one voter change in seconds. The next check sees the result of a slower one."""
+"""Seconds that the leader waits for one change of the voters. If it takes longer, the next check sees its result."""
 
 RELEASE_TIMEOUT_S = 4.0
-"""Seconds that a node waits until the others have taken over its vote: enough to notice that one of them has just become
-unreachable, and less than the five seconds for which systemd-logind delays a suspend."""
+"""Seconds that a stopping node waits until other nodes have taken over its vote.
+
+That is enough to notice that one of them has just become unreachable, and less than the five seconds for which systemd-logind
+delays a suspend.
+"""
 
 
 class VoterChanges:
-    """Chooses the voters. Runs on every node, but acts only on the leader."""
+    """Keeps the set of Raft voters in line with the nodes that are present. Runs on every node, but acts only on the leader."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
         self._replica = replica
@@ -55,17 +60,19 @@ class VoterChanges:
             self._wake()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Check the voters regularly and after each change of the members, until cancelled."""
         self._replica.consensus.on_change(self._wake)
         while True:
             is_busy = await self._check()
             await self._wake.wait(BUSY_INTERVAL_S if is_busy else until_next(VOTER_INTERVAL_S))
 
     async def release_vote(self, *, suspends: bool = False) -> None:
-        """Hand over the lead and this node's vote before it stops or `suspends`, until it registers again. Return when that is
-        done, or if nobody can take over. `run` may have ended.
+        """Hand over the lead and this node's vote before the node stops, or before the machine sleeps (`suspends`).
 
-        A learner does the same, because the leader may be promoting it right now."""
+        Returns when that is done, or if no other node can take over. The node can become a voter again once it has registered
+        again. This also works after `run` has ended. A learner must call it too, because the leader may be promoting it right
+        now.
+        """
         status, me, members = self._replica.status, self._replica.node_id, self._replica.committed.members
         if status is None or not status.has_quorum or not members.keys() - {me}:
             return
@@ -73,7 +80,8 @@ class VoterChanges:
             return
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
-                # A proposal would be repeated until the time is up if the leader stops before it has answered.
+                # Also stop when the majority is lost. If the leader stops before it has answered, the proposal would
+                # otherwise be repeated until the time is up.
                 await race(self._hand_over(suspends), self._wait_for_lost_majority())
         except (AriaClusterError, TimeoutError) as error:
             log.info("vote not released", reason=str(error) or "no other node took over in time")
@@ -92,7 +100,7 @@ class VoterChanges:
             await asyncio.sleep(BUSY_INTERVAL_S)
 
     async def _check(self) -> bool:
-        """Make the next change if this node leads. Return whether more may follow at once."""
+        """Make the next change of the voters if this node leads. Return whether to check again soon."""
         async with self._checking:
             if not (peers := self._assess()):
                 return False
@@ -103,7 +111,10 @@ class VoterChanges:
             return step is not None
 
     def _assess(self) -> list[PeerStatus]:
-        """Return the state of all nodes. Call it at every check, as it measures how long nodes have been stable."""
+        """Return how the leader sees each node; empty if this node doesn't lead.
+
+        Call this at every check, because it also measures for how long each node has been up to date.
+        """
         status = self._replica.status
         if status is None or not status.is_leader:
             self._steady_since.clear()
@@ -111,7 +122,9 @@ class VoterChanges:
         now = self._clock.monotonic()
         members = self._replica.committed.members
         followers = {follower.node: follower for follower in self._replica.consensus.followers()}
-        steady = {node for node, f in followers.items() if f.connected and f.lag <= MAX_LAG_ENTRIES}
+        steady = {
+            node for node, follower in followers.items() if follower.connected and follower.lag <= MAX_LAG_ENTRIES
+        }
         self._steady_since = {node: self._steady_since.get(node, now) for node in sorted(steady)}
         followers[status.me] = Follower(node=status.me, lag=0, silent_for=0.0, connected=True)
         peers = []

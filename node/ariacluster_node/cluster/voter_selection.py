@@ -1,7 +1,8 @@
-"""Decide which members vote: one, three or five of the machines that are there.
+"""Decide which members vote in Raft: one, three or five of the nodes that are present. The others are learners.
 
-Two voters fail twice as often as one, so there are two only for a moment, on the way to another number or while the single vote
-moves: the leader promotes the successor and hands over the lead, and the successor removes it.
+Two voters fail twice as often as one. So there are two only for a moment: on the way to another number, or while the single
+vote moves. For that move, the leader promotes the successor and hands over the lead, and the successor removes the old
+leader's vote.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,8 +13,10 @@ import msgspec
 from ariacluster.domain.member import MachineKind, Member
 
 STABLE_S = 3.0
-"""Seconds that a learner must stay connected and up to date before it becomes a voter. A node that keeps
-disconnecting stays a learner."""
+"""Seconds that a learner must stay connected and up to date before it becomes a voter.
+
+A node that keeps disconnecting therefore stays a learner.
+"""
 
 MAX_LAG_ENTRIES = 1000
 """Log entries that a learner may be behind and still count as up to date: a busy leader is always slightly ahead."""
@@ -28,53 +31,53 @@ FIVE_VOTERS_FROM = 5
 """Number of nodes from which five vote instead of three, so that two may fail at the same time."""
 
 _ABSENCE: dict[MachineKind, int] = {"server": 0, "desktop": 1, "laptop": 2}
-"""The higher the number, the more often such a machine is away."""
+"""Ranks the kinds of machines by how often they are away. A machine with a lower number makes a better voter."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A node as the leader sees it. The leader always counts as responsive and up to date.
-
-    `silent_for`: seconds since the last message. `steady_for`: seconds that it has been connected without a break and
-    at most `MAX_LAG_ENTRIES` behind, 0.0 if it is not.
-    """
+    """A node as the leader sees it. The leader always counts as reachable and up to date."""
 
     node: str
     voter: bool
     member: bool
+    """Whether the node is in the member list, and is not being removed."""
     connected: bool
     silent_for: float
+    """Seconds since the node's last message."""
     steady_for: float
+    """Seconds for which the node has been connected and at most `MAX_LAG_ENTRIES` behind, without a break."""
     vote_released: bool = False
+    """Whether the node has given up its vote, because it stops or goes to sleep."""
     machine: MachineKind = "server"
     booted_at: int = 0
 
     @property
     def is_asleep(self) -> bool:
-        """Whether its silence is normal. Many machines can't announce that they go to sleep."""
+        """Whether the node is a desktop or laptop that has gone silent. Many machines can't announce that they go to sleep."""
         return self.machine != "server" and self.silent_for >= UNRESPONSIVE_S
 
     @property
     def is_eligible(self) -> bool:
-        """Whether it may vote: a member that has neither stopped nor gone to sleep."""
+        """Whether the node may vote: it is a member that has neither stopped nor gone to sleep."""
         return self.member and not self.vote_released and not self.is_asleep
 
 
 class PromoteVoter(NamedTuple):
-    """Make this learner a voter; `why` is the reason."""
+    """The step that makes the learner `node` a voter. `why` is the reason, for the log."""
 
     node: str
     why: str
 
 
 class RemoveVoter(NamedTuple):
-    """Remove this node's vote; `why` is the reason."""
+    """The step that makes the voter `node` a learner. `why` is the reason, for the log."""
 
     node: str
     why: str
 
 
 class TransferLeadership(NamedTuple):
-    """Transfer leadership to the voter `node`; `why` is the reason."""
+    """The step that makes the voter `node` the leader. `why` is the reason, for the log."""
 
     node: str
     why: str
@@ -91,21 +94,29 @@ def voter_count(nodes: int) -> int:
 
 
 def keeps_vote_over_restart(me: str, members: Collection[Member], voters: Collection[str]) -> bool:
-    """Return whether this is the always-on node of a cluster of two and has the only vote. The other machine could take the
-    vote into its sleep."""
-    return len(members) == 2 and list(voters) == [me] == [one.id for one in members if not one.sleeps]
+    """Return whether the node `me` keeps its vote when it stops, instead of handing it over.
+
+    It does if it is the only voter and the only always-on machine in a cluster of two. Otherwise the other machine could get
+    the only vote and then go to sleep with it.
+    """
+    always_on = [member.id for member in members if not member.sleeps]
+    return len(members) == 2 and list(voters) == [me] and always_on == [me]
 
 
 def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange | None:
-    """Return the next change of the voters, or None if none is needed or safe. `peers` has every voter, member and
-    learner."""
-    nodes = sorted(peers, key=lambda s: s.node)
-    voters = [s for s in nodes if s.voter]
+    """Return the next change of the voters, or None if no change is needed or safe.
+
+    `peers` must list every voter, member and learner, including the leader.
+    """
+    nodes = sorted(peers, key=lambda peer: peer.node)
+    voters = [peer for peer in nodes if peer.voter]
     wanted = _wanted_count(nodes, leader)
     chosen = [_single_voter(nodes, leader)] if wanted == 1 else _several_voters(nodes, leader, wanted)
-    # The longest silence goes first: that voter may have just failed, and the majority must not depend on it.
-    surplus = sorted((v for v in voters if v not in chosen), key=lambda v: (v.connected, -v.silent_for))
-    successor = next((s for s in chosen if s.voter and _is_responsive(s, leader)), None)
+    # Remove the voter with the longest silence first: it may have just failed, and the majority must not depend on it.
+    surplus = sorted(
+        (peer for peer in voters if peer not in chosen), key=lambda peer: (peer.connected, -peer.silent_for)
+    )
+    successor = next((peer for peer in chosen if peer.voter and _is_responsive(peer, leader)), None)
     for voter in surplus:
         if voter.node == leader and successor is not None:
             return TransferLeadership(successor.node, _removal_reason(voter, wanted))
@@ -113,7 +124,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
         is_replaced = len(voters) > wanted or not voter.is_eligible
         if is_replaced and voter.node != leader and _leaves_majority(voter, voters, leader):
             return RemoveVoter(voter.node, _removal_reason(voter, wanted))
-    if learner := next((s for s in chosen if not s.voter), None):
+    if learner := next((peer for peer in chosen if not peer.voter), None):
         why = f"it replaces {surplus[0].node}" if surplus else f"only {len(voters)} of {wanted} voters are set"
         return PromoteVoter(learner.node, why)
     return None
@@ -122,7 +133,7 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
 def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
     """Return whether the others would lack a majority after `node` has handed over its vote as far as it can, and stopped."""
     replace = msgspec.structs.replace
-    nodes = {s.node: replace(s, vote_released=True) if s.node == node else s for s in peers}
+    nodes = {peer.node: replace(peer, vote_released=True) if peer.node == node else peer for peer in peers}
     leader = node
     for _ in range(3 * len(nodes)):  # each node is promoted, made leader and removed once at most
         match next_voter_change(leader, nodes.values()):
@@ -132,48 +143,65 @@ def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
                 leader = successor
             case step:
                 nodes[step.node] = replace(nodes[step.node], voter=isinstance(step, PromoteVoter))
-    voters = [s for s in nodes.values() if s.voter]
-    return 2 * sum(v.node != node and _is_responsive(v, leader) for v in voters) <= len(voters)
+    voters = [peer for peer in nodes.values() if peer.voter]
+    return 2 * sum(peer.node != node and _is_responsive(peer, leader) for peer in voters) <= len(voters)
 
 
 def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
-    """Return how many nodes should vote. Voters that have crashed still count, as long as the others outnumber them."""
-    present = sum(s.is_eligible and _is_responsive(s, leader) for s in nodes)
-    crashed = sum(s.is_eligible and s.voter and not _is_responsive(s, leader) for s in nodes)
+    """Return how many nodes should vote.
+
+    Crashed voters count like present nodes, but always fewer of them than there are present nodes.
+    """
+    present = sum(peer.is_eligible and _is_responsive(peer, leader) for peer in nodes)
+    crashed = sum(peer.is_eligible and peer.voter and not _is_responsive(peer, leader) for peer in nodes)
     return voter_count(present + min(crashed, present - 1))
 
 
 def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
-    """Return the node that is most likely to stay. If all are stopping, one of the voters has to keep its vote."""
+    """Return the node that should have the only vote: the one that is most likely to stay.
 
-    def rank(s: PeerStatus) -> tuple[int, ...]:
-        stays = (not s.member, not s.is_eligible, _ABSENCE[s.machine], s.booted_at)
-        return (*stays, s.node != leader, not s.voter)
+    If all nodes are stopping, one of the present voters has to keep its vote.
+    """
 
-    voters = [s for s in nodes if s.node == leader or (s.voter and _is_responsive(s, leader))]
-    learners = _ready_learners(nodes, leader, is_urgent=not any(v.is_eligible for v in voters))
+    def rank(peer: PeerStatus) -> tuple[int, ...]:
+        stays = (not peer.member, not peer.is_eligible, _ABSENCE[peer.machine], peer.booted_at)
+        return (*stays, peer.node != leader, not peer.voter)
+
+    voters = [peer for peer in nodes if peer.node == leader or (peer.voter and _is_responsive(peer, leader))]
+    learners = _ready_learners(nodes, leader, is_urgent=not any(peer.is_eligible for peer in voters))
     return min(voters + learners, key=rank)
 
 
 def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> list[PeerStatus]:
-    """Return up to `wanted` nodes, the best first. A voter gives way only if it is silent, or to a machine that sleeps less."""
-    has_surplus = sum(s.voter for s in nodes) > wanted
+    """Return up to `wanted` nodes that should vote, the best first.
 
-    def rank(s: PeerStatus) -> tuple[int, ...]:
-        absence = (s.silent_for >= REPLACE_S, has_surplus and not _is_responsive(s, leader), _ABSENCE[s.machine])
-        return (*absence, not s.voter, s.node != leader)
+    A voter is replaced only if it is silent, or by a kind of machine that sleeps less.
+    """
+    has_surplus = sum(peer.voter for peer in nodes) > wanted
 
-    voters = [s for s in nodes if s.voter and s.is_eligible]
-    # Only three voters survive a failure, so don't wait when there can be three. A voter that stops can't wait either.
-    is_urgent = len(voters) < 3 or any(s.voter and not s.is_eligible for s in nodes)
+    def rank(peer: PeerStatus) -> tuple[int, ...]:
+        absence = (
+            peer.silent_for >= REPLACE_S,
+            has_surplus and not _is_responsive(peer, leader),
+            _ABSENCE[peer.machine],
+        )
+        return (*absence, not peer.voter, peer.node != leader)
+
+    voters = [peer for peer in nodes if peer.voter and peer.is_eligible]
+    # Don't wait for learners to become stable if there are fewer than three voters, which can't survive a failure, or if
+    # a voter is about to stop.
+    is_urgent = len(voters) < 3 or any(peer.voter and not peer.is_eligible for peer in nodes)
     learners = _ready_learners(nodes, leader, is_urgent=is_urgent)
     return sorted(voters + learners, key=rank)[:wanted]
 
 
 def _ready_learners(nodes: Collection[PeerStatus], leader: str, *, is_urgent: bool) -> list[PeerStatus]:
-    """Return the learners that may be promoted: the stable ones, or any if there is none and it is urgent."""
-    learners = [s for s in nodes if s.is_eligible and not s.voter and _is_responsive(s, leader)]
-    return [s for s in learners if s.steady_for >= STABLE_S] or (learners if is_urgent else [])
+    """Return the learners that may become voters: those that have been up to date for `STABLE_S`.
+
+    If there is none and `is_urgent` is set, all reachable learners are returned.
+    """
+    learners = [peer for peer in nodes if peer.is_eligible and not peer.voter and _is_responsive(peer, leader)]
+    return [peer for peer in learners if peer.steady_for >= STABLE_S] or (learners if is_urgent else [])
 
 
 def _removal_reason(voter: PeerStatus, wanted: int) -> str:
@@ -188,10 +216,10 @@ def _removal_reason(voter: PeerStatus, wanted: int) -> str:
 
 def _leaves_majority(gone: PeerStatus, voters: Collection[PeerStatus], leader: str) -> bool:
     """Return whether the other voters would have a responsive majority without `gone`."""
-    remaining = [v for v in voters if v.node != gone.node]
-    return 2 * sum(_is_responsive(v, leader) for v in remaining) > len(remaining)
+    remaining = [voter for voter in voters if voter.node != gone.node]
+    return 2 * sum(_is_responsive(voter, leader) for voter in remaining) > len(remaining)
 
 
-def _is_responsive(v: PeerStatus, leader: str) -> bool:
+def _is_responsive(peer: PeerStatus, leader: str) -> bool:
     """Return whether the node is the leader, or is connected to the leader and has recently sent it a Raft message."""
-    return v.node == leader or (v.connected and v.silent_for < UNRESPONSIVE_S)
+    return peer.node == leader or (peer.connected and peer.silent_for < UNRESPONSIVE_S)

@@ -6,6 +6,7 @@ import ipaddress
 import socket
 from collections import Counter
 from collections.abc import Iterable
+from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,33 +14,56 @@ import psutil
 
 _SYSTEM = Path("/sys/class/net")
 _IPV6_ADDRESSES = Path("/proc/net/if_inet6")
-"""Linux's information about interfaces and IPv6 addresses; missing on other systems."""
+"""Linux's list of IPv6 addresses with their flags. Other systems lack this file, and `_SYSTEM` too."""
 
 _TEMPORARY, _FAILED, _DEPRECATED, _TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _UNSTABLE = _TEMPORARY | _FAILED | _DEPRECATED | _TENTATIVE
 """Flags of addresses that are temporary or unusable, and therefore not announced (linux/if_addr.h)."""
 
 _LINK_AND_ADDRESS_EVENTS = 0x001 | 0x010 | 0x100
-"""RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR (rtnetlink(7))."""
+"""The netlink groups that report changes of interfaces and their addresses.
+
+They are RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR (rtnetlink(7)).
+"""
 
 _MAX_ADDRESSES = 20
-"""Limit of announced addresses: they fit into one packet, and Linux lets a socket join this many groups."""
+"""Limit for the announced addresses: this many fit into one packet, and Linux lets a socket join this many groups."""
+
+
+class _Rank(IntEnum):
+    """How likely an announced address leads to the other node. The lowest value is the best."""
+
+    SHARED_NETWORK_V4 = 0
+    SHARED_NETWORK_V6 = 1
+    LINK_LOCAL = 2
+    """A link-local IPv6 address whose link is known, such as `fe80::1%eth0`."""
+    ROUTED_V4 = 3
+    ROUTED_V6 = 4
+    LINK_LOCAL_ON_GUESSED_LINK = 5
+    OTHER_IP_VERSION = 6
+    """An address of an IP version that this machine doesn't use."""
+    OWN = 8
+    """An address that this machine has, too. Container bridges have the same address on every machine."""
+    OWN_LINK_LOCAL = 9
 
 
 class Interface(NamedTuple):
-    """An address of an interface, with its network and without its scope.
-
-    `number`: the interface index. `handle` identifies it for zeroconf: the address, or the index if another interface
-    has the same address (a bridge and its ports share a link-local one).
-    """
+    """One IP address of one of this machine's network interfaces."""
 
     name: str
     number: int
+    """The index of the interface in the operating system."""
     address: ipaddress.IPv4Interface | ipaddress.IPv6Interface
+    """The address with its network, and without an IPv6 scope."""
     handle: str | int
+    """The value by which zeroconf knows the interface: the address, or the index if the address is not unique.
+
+    For example, a bridge and its ports share one link-local address.
+    """
 
     @property
     def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+        """The address without its network."""
         return self.address.ip
 
 
@@ -59,6 +83,7 @@ class InterfaceCache:
         return self._interfaces
 
     def close(self) -> None:
+        """Close the netlink socket that reports changes."""
         if self._events is not None:
             self._events.close()
             self._events = None
@@ -70,7 +95,7 @@ class InterfaceCache:
             self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
             self._events.setblocking(False)
             self._events.bind((0, _LINK_AND_ADDRESS_EVENTS))
-        except (AttributeError, OSError):  # another system, or a sandbox
+        except (AttributeError, OSError):  # Netlink is missing on other systems than Linux, and in some sandboxes.
             self.close()
 
     def _may_have_changed(self) -> bool:
@@ -137,9 +162,10 @@ def _is_link_local_v6(interface: ipaddress.IPv4Interface | ipaddress.IPv6Interfa
 
 
 def _should_announce(name: str, flags: str, has_others: bool) -> bool:
-    """Return whether to announce this interface's link-local address: for network cards, and if it has no other.
+    """Return whether to announce the link-local IPv6 address of the interface `name`.
 
-    Bridge ports, tunnels and Apple's peer-to-peer links have addresses that lead to no node.
+    It is announced for network cards, and for interfaces without any other address. Bridge ports, tunnels and Apple's
+    peer-to-peer links are left out, because their addresses lead to no node.
     """
     if (_SYSTEM / name / "brport").exists() or "pointopoint" in flags or name.startswith(("awdl", "llw")):
         return False
@@ -155,9 +181,13 @@ def usable(bind: str, interfaces: Iterable[Interface]) -> list[Interface]:
     text, _, scope = ("127.0.0.1" if bind == "localhost" else bind).partition("%")
     wanted = ipaddress.ip_address(text)
     if not wanted.is_unspecified:
-        return [i for i in interfaces if i.ip == wanted and scope in ("", i.name, str(i.number))]
-    matching = [i for i in interfaces if i.address.version <= wanted.version]
-    external = [i for i in matching if not i.ip.is_loopback]
+        return [
+            interface
+            for interface in interfaces
+            if interface.ip == wanted and scope in ("", interface.name, str(interface.number))
+        ]
+    matching = [interface for interface in interfaces if interface.address.version <= wanted.version]
+    external = [interface for interface in matching if not interface.ip.is_loopback]
     return (external or matching)[:_MAX_ADDRESSES]
 
 
@@ -168,63 +198,77 @@ def sending_interfaces(interfaces: Iterable[Interface]) -> list[str | int]:
     """
     interfaces = list(interfaces)
     links: dict[int, Interface] = {}
-    for i in sorted((i for i in interfaces if i.address.version == 6), key=lambda i: not i.ip.is_link_local):
-        links.setdefault(i.number, i)
-    return [i.handle for i in interfaces if i.address.version == 4] + [i.handle for i in links.values()]
+    for interface in sorted(
+        (interface for interface in interfaces if interface.address.version == 6),
+        key=lambda interface: not interface.ip.is_link_local,
+    ):
+        links.setdefault(interface.number, interface)
+    return [interface.handle for interface in interfaces if interface.address.version == 4] + [
+        interface.handle for interface in links.values()
+    ]
 
 
 def reachable(theirs: Iterable[str], interfaces: Iterable[Interface]) -> str | None:
-    """Choose the address at which to reach a node that announced `theirs`.
+    """Choose the best of the addresses that another node has announced (`theirs`).
 
-    Prefers shared networks, and IPv4 to IPv6 to link-local (`fe80::1%eth0`). Of several link-local addresses it takes
-    the lowest. Addresses that this machine has, too, come last: container bridges have the same one everywhere. Returns
-    None if there is none, or if only one of the two nodes is bound to loopback.
+    `_Rank` gives the order of preference. Among addresses of the same rank, the lowest wins. Returns None if no address is
+    usable, or if only one of the two nodes is bound to loopback.
     """
     interfaces = list(interfaces)
     loopback = all(i.ip.is_loopback for i in interfaces)
-    ranked = [
-        (rank, int(ipaddress.ip_address(address.partition("%")[0])), address)
-        for text in theirs
-        if (found := _ranked(text, interfaces, loopback)) is not None
-        for rank, address in (found,)
-    ]
+    ranked = []
+    for text in theirs:
+        if found := _ranked(text, interfaces, loopback):
+            rank, address = found
+            ranked.append((rank, int(ipaddress.ip_address(address.partition("%")[0])), address))
     return min(ranked)[2] if ranked else None
 
 
-def _ranked(text: str, interfaces: list[Interface], loopback: bool) -> tuple[int, str] | None:
-    """Return the rank of an address (0 is best) and its text."""
+def _ranked(text: str, interfaces: list[Interface], loopback: bool) -> tuple[_Rank, str] | None:
+    """Return the rank of an announced address and the text to connect to, or None if the address is unusable."""
     try:
         address = ipaddress.ip_address(text.partition("%")[0])
     except ValueError:
         return None
     if address.is_unspecified or address.is_multicast or address.is_loopback != loopback:
         return None
-    own = any(address == i.ip for i in interfaces)
-    known = any(address.version == i.address.version for i in interfaces)
+    is_own = any(address == interface.ip for interface in interfaces)
+    has_same_ip_version = any(address.version == interface.address.version for interface in interfaces)
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:
             return None
         if address.is_link_local:
-            return _ranked_by_link(address, text.partition("%")[2], interfaces, own)
-    shared = any(address in i.address.network for i in interfaces)
-    if address.is_link_local and not shared:  # not routed (RFC 3927)
+            return _ranked_by_link(address, text.partition("%")[2], interfaces, is_own)
+    is_in_shared_network = any(address in interface.address.network for interface in interfaces)
+    if address.is_link_local and not is_in_shared_network:  # not routed (RFC 3927)
         return None
-    if own:
-        rank = 8
-    elif shared:
-        rank = 0 if address.version == 4 else 1
+    if is_own:
+        rank = _Rank.OWN
+    elif is_in_shared_network:
+        rank = _Rank.SHARED_NETWORK_V4 if address.version == 4 else _Rank.SHARED_NETWORK_V6
+    elif has_same_ip_version:
+        rank = _Rank.ROUTED_V4 if address.version == 4 else _Rank.ROUTED_V6
     else:
-        rank = (3 if address.version == 4 else 4) if known else 6
+        rank = _Rank.OTHER_IP_VERSION
     return rank, str(address)
 
 
 def _ranked_by_link(
-    address: ipaddress.IPv6Address, scope: str, interfaces: list[Interface], own: bool
-) -> tuple[int, str] | None:
-    """Rank a link-local address. Its link is the one that it was received on, or the only one."""
-    names = {str(i.number): i.name for i in interfaces} | {i.name: i.name for i in interfaces}
-    links = {i.name for i in interfaces if i.address.version == 6}
-    name = names.get(scope) if scope else next(iter(links)) if len(links) == 1 else None
+    address: ipaddress.IPv6Address, scope: str, interfaces: list[Interface], is_own: bool
+) -> tuple[_Rank, str] | None:
+    """Return the rank of a link-local IPv6 address and its text with the interface, or None if the interface is unknown.
+
+    The interface is the one that received the announcement (`scope`), or else this machine's only interface with IPv6.
+    """
+    names = {str(interface.number): interface.name for interface in interfaces} | {
+        interface.name: interface.name for interface in interfaces
+    }
+    links = {interface.name for interface in interfaces if interface.address.version == 6}
+    only_link = next(iter(links)) if len(links) == 1 else None
+    name = names.get(scope) if scope else only_link
     if name is None:
         return None
-    return 9 if own else 2 if scope else 5, f"{address}%{name}"
+    rank = _Rank.LINK_LOCAL if scope else _Rank.LINK_LOCAL_ON_GUESSED_LINK
+    if is_own:
+        rank = _Rank.OWN_LINK_LOCAL
+    return rank, f"{address}%{name}"

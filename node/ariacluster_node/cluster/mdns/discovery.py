@@ -42,23 +42,26 @@ REFRESH_INTERVAL_S = 3.0
 """Seconds between checks of the interfaces and of expired records. They send nothing."""
 
 _REANNOUNCE_DELAY_S = 2.5
-"""More than a second after the last response with the old address, which zeroconf may delay by 1.2 s."""
+"""Seconds after a change of address until the node announces itself a second time.
+
+That must be more than a second after the last response with the old address, which zeroconf may delay by 1.2 s.
+"""
 
 _QUERY_TIMEOUT_MS = 3000
 _QUERY_RETRY_S = 60.0
 """Seconds until a node that did not respond is queried again. Its announcements are always received."""
 
 _MAX_ENTRIES = 1000
-"""Limit against floods of records."""
+"""Limit for the announced services that are tracked, against a flood of records."""
 
 _MAX_QUERIES = 32
-"""Concurrent queries. The others wait for the next check."""
+"""Limit for the queries about single services that run at the same time. Further services wait for the next check."""
 
 SUSPEND_THRESHOLD_S = 10.0
-"""A delay of this many seconds means that the machine was suspended, not just busy."""
+"""Seconds by which a timer must be late to conclude that the machine was suspended, and not just busy."""
 
 QUERY = 0
-"""Flags of a query (RFC 1035 section 4.1.1)."""
+"""The flags in the header of a DNS query (RFC 1035 section 4.1.1)."""
 
 CLASS_IN = 1
 A, PTR, AAAA, SRV = 1, 12, 28, 33
@@ -121,13 +124,14 @@ class _AddressListener(RecordUpdateListener):
 
 
 class ZeroconfDiscovery:
-    """Implement `Discovery`. `bind`: the API's address; `::` uses all interfaces, `0.0.0.0` all with IPv4.
-    While `is_private` returns true, it only listens."""
+    """Implements `Discovery` with the zeroconf library: announces this node over mDNS, and lists the other nodes."""
 
     def __init__(self, bind: str, is_private: Callable[[], Awaitable[bool]] | None = None) -> None:
         self._address_watchers: list[Callable[[str, str], None]] = []
         self._bind = bind
+        """The address of the node's API, which selects the interfaces: `::` means all, and `0.0.0.0` all with IPv4."""
         self._is_private = is_private
+        """Returns whether this node is a laptop away from home. Such a node only listens, and announces nothing."""
         self._withdrawn = False
         self._own: NodeInfo | None = None
         self._interfaces: list[address_choice.Interface] = []
@@ -135,7 +139,8 @@ class ZeroconfDiscovery:
         self._zeroconf: AsyncZeroconf | None = None
         self._browser: AsyncServiceBrowser | None = None
         self._info: AsyncServiceInfo | None = None
-        self._entries: dict[str, float] = {}  # loop time of the earliest next query, by name
+        self._entries: dict[str, float] = {}
+        """The names of the announced services, each with the event loop time from which it may be queried again."""
         self._nodes: dict[str, NodeInfo] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._announcing: asyncio.Task[None] | None = None
@@ -146,9 +151,11 @@ class ZeroconfDiscovery:
         self._duplicate_ids = DuplicateIds()
 
     def watch_addresses(self, callback: Callable[[str, str], None]) -> None:
+        """Call `callback(node_id, ipv4_address)` for each announced address that is in one of this machine's networks."""
         self._address_watchers.append(callback)
 
     async def start(self, own: NodeInfo) -> None:
+        """Announce this node and listen for others until `stop`. Logs a warning if multicast does not work."""
         self._own = own
         await self._refresh()
         if self._maintaining is None:
@@ -159,14 +166,17 @@ class ZeroconfDiscovery:
         await self._refresh()
 
     async def update(self, own: NodeInfo) -> None:
+        """Announce a changed description of this node."""
         self._own = own
         async with self._changing:
             await self._announce()
 
     def nodes(self) -> list[NodeInfo]:
+        """Return the other nodes that are announced now, sorted by id."""
         return sorted(self._nodes.values(), key=lambda node: node.node_id)
 
     def query(self) -> None:
+        """Ask all nodes to announce themselves again. The answers arrive within about a second."""
         if self._zeroconf is None or not self._interfaces:
             return
         self._zeroconf.zeroconf.async_send(query_all_nodes())
@@ -180,6 +190,7 @@ class ZeroconfDiscovery:
         return self._duplicate_ids.api_addresses(loop_time())
 
     async def stop(self) -> None:
+        """Withdraw this node's announcement, and stop listening. Idempotent."""
         if self._maintaining:
             self._maintaining.cancel()
             await asyncio.wait({self._maintaining})
@@ -188,6 +199,7 @@ class ZeroconfDiscovery:
             await self._close()
 
     async def _maintain(self) -> None:
+        """Follow changes of the network, notice suspensions, and look for nodes with this node's id, until cancelled."""
         loop, suspension, queried_at = asyncio.get_running_loop(), SuspendDetector(), 0.0
         while True:
             await asyncio.sleep(until_next(REFRESH_INTERVAL_S))
@@ -195,14 +207,18 @@ class ZeroconfDiscovery:
             if slept:
                 log.info("resumed from suspend", seconds=round(slept))
             await self._refresh(query_all=slept > 0)
-            if self._withdrawn and self._own:  # the node may have been private for too short a time to call `update`
+            # Try to announce again. If the node was private only for a moment, nobody else calls `update` for that.
+            if self._withdrawn and self._own:
                 await self.update(self._own)
             if self._zeroconf and self._own and self._info and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
                 queried_at = loop.time()
                 self._zeroconf.zeroconf.async_send(query_own_id(self._own.node_id))
 
     async def _refresh(self, *, query_all: bool = False) -> None:
-        """Open the sockets if the network is up now, follow interface changes, and query silent nodes, or all of them."""
+        """Open the sockets once the network is up, follow changes of the interfaces, and query the nodes that are silent.
+
+        With `query_all`, the cached records are dropped and all nodes are queried.
+        """
         async with self._changing:
             try:
                 interfaces = address_choice.usable(self._bind, await self._interface_cache.read())
@@ -249,14 +265,17 @@ class ZeroconfDiscovery:
             for entry in self._entries:
                 self._entries[entry] = 0.0
         except (OSError, RuntimeError, ValueError, Error):
-            self._interfaces = before if interfaces else interfaces  # to be tried again
+            self._interfaces = before if interfaces else interfaces  # The next check sees the change and tries again.
             raise
         self._last_warning = ""
         if interfaces != before:
             log.info("listening for other nodes", addresses=[str(i.ip) for i in interfaces])
 
     async def _reannounce(self) -> None:
-        """Announce again: others don't flush records that they received less than a second before (RFC 6762 section 10.2)."""
+        """Announce this node again after a delay, so that other machines drop its old addresses.
+
+        They don't flush records that they have received less than a second before (RFC 6762 section 10.2).
+        """
         await asyncio.sleep(_REANNOUNCE_DELAY_S)
         async with self._changing:
             await self._announce()
@@ -269,8 +288,8 @@ class ZeroconfDiscovery:
         """Query for nodes now, and listen from then on."""
         if self._browser:
             await self._browser.async_cancel()
-        # QM, because the response to a QU query is unicast to port 5353. If several programs share this port (other
-        # nodes, avahi), only one gets it, and usually the wrong one.
+        # Ask for multicast responses (QM). A unicast response (QU) goes to port 5353, and if several programs share this
+        # port (other nodes, avahi), only one gets it, and usually the wrong one.
         self._browser = AsyncServiceBrowser(
             zeroconf.zeroconf, SERVICE, handlers=[self._on_change], question_type=DNSQuestionType.QM
         )
@@ -287,7 +306,7 @@ class ZeroconfDiscovery:
                 zeroconf.cache.async_remove_records(zeroconf.cache.async_entries_with_name(name) if name else [])
 
     async def _announce(self) -> None:
-        """Publish the entry, or what changed about it."""
+        """Publish or update this node's mDNS records, or withdraw them if the node is a laptop away from home."""
         private = self._withdrawn = self._is_private is not None and await self._is_private()
         if self._zeroconf is None or self._own is None:
             return
@@ -311,7 +330,10 @@ class ZeroconfDiscovery:
             log.warning("mDNS announcement failed", reason=str(error) or type(error).__name__)
 
     def _withdraw(self, zeroconf: Zeroconf) -> None:
-        """Stop announcing and answering. There is no goodbye, because it would repeat the records to strangers."""
+        """Stop announcing this node and answering queries for it.
+
+        No mDNS goodbye is sent, because that would repeat the records to strangers.
+        """
         if self._announcing:
             self._announcing.cancel()
         if self._info is not None:
@@ -347,7 +369,8 @@ class ZeroconfDiscovery:
     def _on_change(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         if state_change is ServiceStateChange.Removed:
             self._entries.pop(name, None)
-            if self._is_own(name) and self._own:  # a duplicate's goodbye makes others think that we are gone
+            # When a node with our id says goodbye, the other nodes think that we are gone. So announce again.
+            if self._is_own(name) and self._own:
                 self._spawn(self.update(self._own))
             self._forget(name)
             return
@@ -422,7 +445,7 @@ class ZeroconfDiscovery:
 
 
 def _info(entry: str) -> AsyncServiceInfo | None:
-    """Return None if the name is not a valid service name."""
+    """Return zeroconf's object for the service with this name, or None if the name is not valid."""
     try:
         return AsyncServiceInfo(SERVICE, entry)
     except BadTypeInNameException:

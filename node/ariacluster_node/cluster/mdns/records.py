@@ -16,41 +16,45 @@ log = structlog.get_logger()
 SERVICE = "_ariacluster._tcp.local."
 
 TTL_S = 60
-"""Lifetime of the records. A killed node disappears within 70 s."""
+"""Lifetime of a node's mDNS records, in seconds. A killed node disappears from the others' lists within 70 s."""
 
 QUERY_INTERVAL_S = 30.0
-"""Seconds between queries for our own id. Without them, a duplicate only announces changes."""
+"""Seconds between queries for this node's own id, to find a node that uses the same id.
+
+Without a query, such a node would announce itself only when it changes.
+"""
 
 _FORGET_AFTER_S = 75.0
-"""Seconds: a little more than two unanswered queries."""
+"""Seconds until a silent node with this node's id is forgotten: a little more than two unanswered queries."""
 
 _MAX_DUPLICATES = 16
-"""A stranger can announce any number, and a starting node asks each one."""
+"""Limit for the remembered nodes with this node's id. A stranger can announce any number, and a starting node asks each."""
 
 _NODE_ID = re.compile(r"[0-9a-f]{16}")
 _TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
-"""Cluster ids and versions."""
+"""Matches a cluster id or a version in a TXT record."""
 _NUMBER = re.compile(r"[1-9][0-9]{0,14}")
-"""Ports, members, and times, which in milliseconds have 13 digits until the year 2286."""
+"""Matches a number in a TXT record: a port, a count, or a time in ms, which has 13 digits until the year 2286."""
 
 _MAX_MEMBERS = 10_000
 _LATEST_MS = 10**15 - 1
 
 _MAX_TEXT_BYTES = 200
-"""For names. A TXT string has 255 bytes, and the key is in it (RFC 6763 section 6.1)."""
+"""Limit for a value in a TXT record, such as a name. Key and value together may have 255 bytes (RFC 6763 section 6.1)."""
 
 
 def entry_name(node_id: str) -> str:
+    """Return the DNS-SD instance name under which the node with this id announces itself."""
     return f"{node_id}.{SERVICE}"
 
 
 def host(node_id: str) -> str:
-    """Return the name of the host record. Each node has its own, because nodes on one machine may use different addresses."""
+    """Return the mDNS host name of a node. Each node has its own, because nodes on one machine may use different addresses."""
     return f"ariacluster-{node_id}.local."
 
 
 def node_of_host(name: str) -> str | None:
-    """Reverse `host`. Return None for the name of any other machine."""
+    """Return the node id in an mDNS host name that `host` has made, or None for the name of any other machine."""
     found = re.fullmatch(rf"ariacluster-({_NODE_ID.pattern})\.local\.", name.lower())
     return found[1] if found else None
 
@@ -151,7 +155,7 @@ def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, ad
 
 
 def _number(txt: Mapping[bytes, bytes | None], key: bytes, most: int) -> int | None:
-    """Return 0 if the value is missing, and None if it is not a number from 1 to `most`."""
+    """Return the number under `key` in a TXT record: 0 if the key is missing, None if it is not from 1 to `most`."""
     if key not in txt:
         return 0
     text = _text(txt, key)
@@ -159,7 +163,10 @@ def _number(txt: Mapping[bytes, bytes | None], key: bytes, most: int) -> int | N
 
 
 def _text(txt: Mapping[bytes, bytes | None], key: bytes) -> str | None:
-    """Return None if the value is missing, too long or not printable UTF-8. `key=` is empty; `key` alone is missing."""
+    """Return the text under `key` in a TXT record, or None if it is missing, too long or not printable UTF-8.
+
+    The entry `key=` is an empty text, while `key` without the equals sign counts as missing.
+    """
     value = txt.get(key)
     if value is None or len(value) > _MAX_TEXT_BYTES:
         return None
@@ -174,8 +181,10 @@ class DuplicateIds:
     """Detect other nodes that announce this node's id, and ignore echoes of our own announcements."""
 
     def __init__(self) -> None:
-        self._announced: set[str] = set()  # every port and address that was ever announced: an echo may be late
-        self._seen: dict[str, float] = {}  # loop time when each `host:port` was last seen
+        self._announced: set[str] = set()
+        """Every port and address that this node has ever announced. Old ones are kept, because an echo may arrive late."""
+        self._seen: dict[str, float] = {}
+        """When each other node with this id was last seen (event loop time), by its API address."""
         self._logged: set[str] = set()
 
     def announce(self, port: int, addresses: Iterable[str]) -> None:
@@ -185,7 +194,10 @@ class DuplicateIds:
     def add_seen(
         self, node_id: str, port: int, addresses: Iterable[str], interfaces: list[Interface], now: float
     ) -> None:
-        """Record an announcement with our name. Addresses are in zeroconf's format, with the interface index."""
+        """Record an announcement of this node's id, and warn if it comes from another node.
+
+        The addresses are in zeroconf's format, in which an IPv6 address ends with the interface index (`fe80::1%2`).
+        """
         theirs = [address for address in addresses if address.partition("%")[0] not in self._announced]
         if not theirs and str(port) in self._announced:
             return
