@@ -17,19 +17,20 @@ Until then, commands stay in memory and are replayed after a restart, which take
 """
 
 MAX_COMPACT_BYTES = 64 * 1024 * 1024
-"""Upper limit of commands in memory, regardless of the snapshot's size."""
+"""Take a snapshot after this many bytes of commands at the latest, however large the last snapshot was."""
 
 KEEP_BYTES = 8 * 1024 * 1024
-"""Limit of the log that is kept after a snapshot, for followers that lag a little."""
+"""Limit for the bytes of commands that stay in the log after a snapshot, for followers that lag a little."""
 
 
 class _SyncObj(FollowerRole):
-    """Log compaction."""
+    """The layer of the Raft core that decides when to take a snapshot, and shortens the log afterwards."""
 
     def __init__(self, given: CoreContext) -> None:
         self._compact_entries = given.compact_entries
         self._keep_entries = given.keep_entries
         self._freezing: SnapshotMeta | None = None
+        """The snapshot that the host is writing right now, if any."""
         super().__init__(given)
 
     def __tryLogCompaction(self) -> None:
@@ -49,7 +50,7 @@ class _SyncObj(FollowerRole):
         self._host.freeze(self._freezing)
 
     def snapshot_written(self, meta: SnapshotMeta) -> None:
-        """Compact the log: the snapshot requested with `freeze` is on disk."""
+        """Shorten the log, now that the snapshot requested with `Host.freeze` is on disk."""
         self._freezing = None
         if self._snapshots.latest is not None and self._snapshots.latest.index >= meta.index:
             return  # a snapshot from the leader arrived in the meantime
@@ -57,7 +58,7 @@ class _SyncObj(FollowerRole):
         self._drop_behind(meta)
 
     def _drop_behind(self, meta: SnapshotMeta) -> None:
-        """Drop the entries that the snapshot covers, except the latest."""
+        """Drop the log entries that the snapshot covers, but keep the newest of them for followers that lag."""
         first = self.__raftLog[0][1]
         surplus, size = max(0, meta.index - self._keep_entries - first), 0
         for place in range(meta.index - first, surplus, -1):
@@ -70,7 +71,7 @@ class _SyncObj(FollowerRole):
             self._configurations.forget_before(self.__raftLog[0][1])
 
     def snapshot_failed(self, meta: SnapshotMeta) -> None:
-        """Try again after the usual interval."""
+        """Record that the requested snapshot could not be written. The next one is tried after the usual number of entries."""
         self._freezing = None
 
 

@@ -25,31 +25,25 @@ from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
 from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core_interfaces import Outcome, Status
-from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, ConsensusStatus, Follower, StateMachine
+from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus, Follower, StateMachine
 from ariacluster_node.raft.pysyncobj_patch import check_version, now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
-from ariacluster_node.raft.thread import LoopBridge, RaftConfig, RaftThread
+from ariacluster_node.raft.thread import Listener, LoopBridge, RaftConfig, RaftThread
 from ariacluster_node.raft.timing import Timing
 
 log = structlog.get_logger()
 
 POLL_INTERVAL_S = 0.05
-"""Poll interval for conditions that have no event."""
+"""Seconds between repeats of a request that no leader has taken, and between checks for a new leader."""
 
 TRANSFER_TIMEOUT_S = 2.0
-"""Time for a stopping leader to transfer its leadership."""
+"""Seconds for which a stopping leader tries to transfer its leadership."""
 
 Answer = tuple[Outcome, AriaClusterError | None]
 
 
-class PySyncObjConsensus:
-    """One member with the id `me`. `listen`: its bound socket. `addresses`: last known addresses of the others, by id.
-
-    `bootstrap`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
-    the log makes it a voter. `compact_entries`: entries between snapshots. `on_failure` is called on the loop after a
-    fatal error, and should end the process. `admission`: addresses that may connect. `peers`: those that may be dialed.
-    `tls`: this node's certificate and those of the members; the caller keeps them current. `data_folder`: has the reserve.
-    """
+class PySyncObjConsensus(Consensus, Listener):
+    """Implements `Consensus`: passes requests to the Raft thread, and applies the committed entries on the event loop."""
 
     def __init__(
         self,
@@ -69,6 +63,11 @@ class PySyncObjConsensus:
         peers: PeerAddresses | None = None,
         data_folder: Path | None = None,
     ) -> None:
+        """Prepare the member `me` of the cluster `cluster_id`, whose log drives `machine`.
+
+        `on_failure` is called on the event loop after a fatal error, and should end the process. `RaftConfig` explains the
+        other arguments.
+        """
         self._machine = machine
         self._config = RaftConfig(
             me=me,
@@ -92,6 +91,7 @@ class PySyncObjConsensus:
         self._callbacks: list[Callable[[], None]] = []
         self._has_leader = asyncio.Event()
         self._moved = asyncio.Event()
+        """Set whenever the Raft thread reports a new status."""
         self._changing = False
         self._status = ConsensusStatus(
             me=me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False, replayed=False
@@ -144,7 +144,7 @@ class PySyncObjConsensus:
 
     async def barrier(self, *, timeout: float) -> None:
         if self._thread is not None and self._thread.core.may_read_at(self._status.applied):
-            return  # waking the Raft thread costs more than most reads
+            return  # The lease shows that the state is current. Waking the Raft thread would cost more than most reads.
         deadline = self._loop.time() + timeout
         while True:
             thread = await self._leader_known(deadline)
@@ -178,8 +178,13 @@ class PySyncObjConsensus:
             return []
         current_time = now()
         return [
-            Follower(node=f.node, lag=f.lag, silent_for=max(current_time - f.responded, 0.0), connected=f.connected)
-            for f in sorted(self._thread.core.followers, key=lambda f: f.node)
+            Follower(
+                node=follower.node,
+                lag=follower.lag,
+                silent_for=max(current_time - follower.responded, 0.0),
+                connected=follower.connected,
+            )
+            for follower in sorted(self._thread.core.followers, key=lambda follower: follower.node)
         ]
 
     def set_address(self, node: str, address: str) -> None:
@@ -207,7 +212,7 @@ class PySyncObjConsensus:
         try:
             self._machine.apply(index, payload)
         except (UnsupportedCommand, MemoryError) as error:
-            # The others can apply it: without it, the state of this node would differ from theirs.
+            # Stop the node. The other nodes can apply this entry, so skipping it would make this node's state differ.
             self._inbox.close()
             self.on_failure(error)
             return
@@ -269,7 +274,7 @@ class PySyncObjConsensus:
                     log.exception("raft change callback failed")
 
     def _fail_pending(self) -> None:
-        """Fail all pending requests."""
+        """Mark this node as leaderless, and end all pending requests with an unknown outcome."""
         before = self._status
         self._status = msgspec.structs.replace(before, leader=None, has_quorum=False, ready=False)
         self._notify_if_changed(before)
@@ -290,6 +295,7 @@ class PySyncObjConsensus:
         self._status = msgspec.structs.replace(self._status, applied=index)
 
     async def _leader_known(self, deadline: float) -> RaftThread:
+        """Wait until a leader is known, and return the Raft thread. Raises `NoLeader` at the deadline (event loop time)."""
         if not self._has_leader.is_set():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
@@ -299,12 +305,16 @@ class PySyncObjConsensus:
         return self._thread
 
     async def _pause(self, deadline: float, sentence: str) -> None:
+        """Sleep briefly before a request is repeated. Raises `NoLeader` with this message if the deadline would pass."""
         if self._loop.time() + POLL_INTERVAL_S >= deadline:
             raise NoLeader(sentence)
         await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _request(self, ask: Callable[[asyncio.Future[Answer]], None], deadline: float) -> Answer:
-        """Send a request to the core. The result is queued behind the entry, so it arrives after that was applied."""
+        """Send a request to the core with `ask`, and wait for its result. Raises `UnknownOutcome` at the deadline.
+
+        The result is queued behind the request's log entry, so it arrives only after the entry was applied.
+        """
         future: asyncio.Future[Answer] = self._loop.create_future()
         self._waiting.add(future)
         try:
@@ -317,7 +327,7 @@ class PySyncObjConsensus:
             self._waiting.discard(future)
 
     async def _change(self, to: Callable[[frozenset[str]], Collection[str]], timeout: float) -> None:
-        """Change the voters and wait for the commit."""
+        """Change the voters to what `to` returns for the current voters, and wait until that is committed."""
         deadline = self._loop.time() + timeout
         if not self._status.is_leader or self._thread is None:
             raise NoLeader("raft.not_leader")

@@ -1,4 +1,4 @@
-"""One node's Raft, driven by inputs and ticks, without IO of its own.
+"""The Raft state machine of one node. It is driven by inputs and ticks, and has no IO of its own.
 
 The library's private attributes are accessed as `self.__name`: see `node_base`.
 """
@@ -39,11 +39,11 @@ MIN_PAUSE_S = 0.005
 """Shortest time between two timer ticks."""
 
 MAX_APPLIED = 1000
-"""Entries applied per tick, so that heartbeats are not delayed."""
+"""Limit for the entries that one tick applies, so that a long replay doesn't delay heartbeats."""
 
 
 class _SyncObj(Requests):
-    """Used by one thread only. `Host` describes its callbacks."""
+    """The complete Raft core of one node. Only one thread may use it. It reports to the outside through `Host`."""
 
     def __init__(
         self,
@@ -59,12 +59,17 @@ class _SyncObj(Requests):
         compact_entries: int = COMPACT_ENTRIES,
         keep_entries: int = 5_000,
     ) -> None:
-        """`bootstrap`: the initial voters of a new cluster; empty on other nodes, and ignored once the log has voters.
+        """Load the node `me` from its log and snapshot.
 
-        `random` returns a number in [0, 1). `keep_entries`: entries kept after a snapshot, for followers that lag.
+        Args:
+            bootstrap: The first voters of a new cluster. Empty on other nodes, and ignored once the log has voters.
+            random: Returns a number in [0, 1).
+            compact_entries: The number of applied entries after which a snapshot is made.
+            keep_entries: The number of entries that stay in the log after a snapshot, for followers that lag.
         """
         self._ready = False
         self._seen: tuple[Any, ...] = ()
+        """The values of the status that was last reported to the host."""
         super().__init__(
             CoreContext(
                 me=me,
@@ -82,6 +87,7 @@ class _SyncObj(Requests):
         self._committed_at_start = self.__raftCommitIndex
 
     def connected(self, peer: str) -> None:
+        """Record that a connection to `peer` was established."""
         node = peer_of(peer)
         self.__connectedNodes.add(node)
         if self._isLeader() and node in self._progress:
@@ -89,6 +95,7 @@ class _SyncObj(Requests):
         self._update_peers()
 
     def disconnected(self, peer: str) -> None:
+        """Record that the connection to `peer` has ended. If `peer` was the leader, prepare an election."""
         node = peer_of(peer)
         self.__connectedNodes.discard(node)
         if node in self._progress:
@@ -99,7 +106,10 @@ class _SyncObj(Requests):
             self._schedule_election(peer)
 
     def receive(self, peer: str, messages: Sequence[Message]) -> bool:
-        """Handle the messages. Return whether a tick must follow: an idle leader would spend most of its time on those."""
+        """Handle the messages from `peer`, and return whether a tick must follow.
+
+        Plain replies to heartbeats need none. An idle leader would otherwise spend most of its time on those ticks.
+        """
         node = peer_of(peer)
         only_renews_lease = bool(messages) and all(self._is_heartbeat_reply(node, message) for message in messages)
         for message in messages:
@@ -109,7 +119,7 @@ class _SyncObj(Requests):
         return not only_renews_lease
 
     def _is_heartbeat_reply(self, node: Node, message: Message) -> bool:
-        """Return whether a follower that is known to have the whole log confirms that again."""
+        """Return whether the message only confirms again that a follower has the whole log."""
         progress = self._progress.get(node)
         if progress is None or progress.probing or not isinstance(message, AppendEntriesReply):
             return False
@@ -139,7 +149,7 @@ class _SyncObj(Requests):
         return min(max(due - now(), MIN_PAUSE_S), self._timing.tick_s)
 
     def _write(self) -> None:
-        """Start writing all new entries. Only the replies that acknowledge them wait for the disk."""
+        """Start writing all new entries to disk. Only the replies that acknowledge these entries wait for the write."""
         self.__raftLog.setRaftCommitIndex(min(self.__raftCommitIndex, self.__raftLog[-1][1]))
         if (write := self.__raftLog.begin()) is not None:
             self._writing_since = now()
@@ -147,7 +157,7 @@ class _SyncObj(Requests):
             self.__raftLog.finish_write()
 
     def close(self) -> None:
-        """Write the remaining entries. Pending requests get no result."""
+        """Write the remaining entries and close the log. Pending requests get no result."""
         self.__raftLog.sync()
         self._doDestroy()
         for progress in self._progress.values():
@@ -161,7 +171,7 @@ class _SyncObj(Requests):
             self.__raftLastApplied = meta.index
             self.__raftCommitIndex = max(self.__raftCommitIndex, meta.index)
             self._host.restore(meta)
-            self._drop_behind(meta)  # segments hold more than was kept
+            self._drop_behind(meta)  # The segment files still hold entries that were dropped before the restart.
         for command, index, _ in self.__raftLog[:]:
             try:
                 self._note_configuration(command, index)
@@ -178,7 +188,10 @@ class _SyncObj(Requests):
         self._update_peers()
 
     def __applyLogEntries(self) -> bool:
-        """Apply committed entries. No application code runs here, so an entry can't fail halfway."""
+        """Hand the newly committed entries to the host, and report the results of their proposals.
+
+        No application code runs here, so an entry can't fail halfway.
+        """
         count = min(self.__raftCommitIndex - self.__raftLastApplied, MAX_APPLIED)
         if count <= 0:
             return False
@@ -187,8 +200,8 @@ class _SyncObj(Requests):
             if command[:1] == REGULAR:
                 payloads.append((index, command[1:]))
                 self._since_snapshot[1] += len(command)
-            for wanted, callback in self.__commandsWaitingCommit.pop(index, ()):
-                settled.append((callback, FAIL_REASON.SUCCESS if wanted == term else FAIL_REASON.DISCARDED))
+            for proposed_in_term, callback in self.__commandsWaitingCommit.pop(index, ()):
+                settled.append((callback, FAIL_REASON.SUCCESS if proposed_in_term == term else FAIL_REASON.DISCARDED))
             self.__raftLastApplied = index
         self._since_snapshot[0] += count
         if payloads:
@@ -201,13 +214,15 @@ class _SyncObj(Requests):
         raise Inconsistent("the library's own snapshots are not used")
 
     def _report_status(self) -> None:
+        """Renew `lease_until`, and tell the host this node's status if it has changed."""
         leads = self._isLeader()
         leader = self.__raftLeader
         if leader is not None and not leads and leader not in self.__connectedNodes:
             leader = None
         self.lease_until = self._lease()
-        if not self._ready and (leads or (self._first_commit or self.__raftLastApplied + 1) <= self.__raftLastApplied):
-            # The last applied entry is of this term, so all committed entries of earlier terms are applied, too.
+        has_applied_first_commit = self._first_commit and self._first_commit <= self.__raftLastApplied
+        if not self._ready and (leads or has_applied_first_commit):
+            # If the last applied entry is of this term, all committed entries of earlier terms are applied, too.
             applied = self.__getEntries(self.__raftLastApplied, 1)
             self._ready = bool(applied) and applied[0][2] == self.__raftCurrentTerm
         voters = self._configurations.latest.voters

@@ -25,53 +25,71 @@ __all__ = [
 
 
 class Outcome(enum.Enum):
-    """Result of a request to the core."""
+    """The result of a request to the Raft core: a proposal, a change of the voters, or a read."""
 
     DONE = "done"
-    NOT_TAKEN = "not taken"  # certainly without effect
+    NOT_TAKEN = "not taken"
+    """The request certainly had no effect, for example because there is no leader. It is safe to repeat."""
     FULL = "full"
+    """Too many commands are waiting to be written."""
     DISK_FULL = "disk full"
+    """The request needs a node that can't write its log."""
     REFUSED = "refused"
+    """The leader has rejected the command or the change of the voters."""
     UNKNOWN = "unknown"
+    """The entry may or may not be committed, for example because the leader has changed."""
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """This node's Raft status. `ready`: it has applied all that the leader had committed at their first contact."""
+    """The Raft state of this node, as the core reports it to its host."""
 
     leader: str | None = None
     leads: bool = False
     term: int = 0
     voters: Voters = ()
     changing: bool = False
-    """The last change of the voters is not committed yet, as far as this node knows."""
+    """Whether the last change of the voters is still uncommitted, as far as this node knows."""
     has_quorum: bool = False
     ready: bool = False
+    """Whether this node has applied all that the leader had committed when they first made contact."""
     missing: Voters = ()
-    """Voters that this node has no link to."""
+    """The voters that this node has no connection to."""
     replayed: bool = False
-    """It has applied all entries that were committed when it started."""
+    """Whether this node has applied all entries that it knew to be committed when it started."""
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A follower as the leader sees it: missing entries, and the time of its last response on the core's clock."""
+    """A follower as the leader sees it."""
 
     node: str
     lag: int
+    """The number of log entries that the follower has not confirmed."""
     responded: float
+    """The time of the follower's last reply, in seconds on the core's clock."""
     connected: bool
 
 
 class Links(Protocol):
     """The core's connections to other nodes."""
 
-    def send(self, node: str, message: Message) -> bool: ...
-    def flush(self) -> None: ...
-    def congested(self, node: str) -> bool: ...
-    def want(self, nodes: Collection[str] | None) -> None: ...
+    def send(self, node: str, message: Message) -> bool:
+        """Queue a message for `node` until the next `flush`. Return False if there is no connection to it."""
+
+    def flush(self) -> None:
+        """Send all queued messages."""
+
+    def congested(self, node: str) -> bool:
+        """Return whether no more should be sent to `node`: much data is still unsent, or there is no connection."""
+
+    def want(self, nodes: Collection[str] | None) -> None:
+        """Keep connections to these nodes, or to all known nodes if `nodes` is None."""
 
 
 class Host(Protocol):
-    """Callbacks of the core, called in its thread. They must not raise."""
+    """The callbacks through which the Raft core writes to disk and reports results.
+
+    They run in the core's thread, and must not raise.
+    """
 
     def write(self, write: Write) -> None:
         """Run the write, in another thread if it may be slow, and request a tick afterwards."""
@@ -83,13 +101,16 @@ class Host(Protocol):
         """Apply committed entries (index and payload). They arrive in order, each once."""
 
     def settle(self, token: Any, outcome: Outcome, error: AriaClusterError | None) -> None:
-        """Report the result of a proposal, voter change or read, after its entry was applied. `error` explains a refusal."""
+        """Report the result of the proposal, voter change or read that was made with `token`.
+
+        A success is reported only after its entry was applied. `error` explains a refusal.
+        """
 
     def restore(self, meta: SnapshotMeta) -> None:
         """Replace the state with the latest snapshot; `apply` continues from there."""
 
     def freeze(self, meta: SnapshotMeta) -> None:
-        """Make a snapshot of the state after what was applied so far, then call `snapshot_written` or `snapshot_failed`."""
+        """Make a snapshot of the state as applied so far, and then call the core's `snapshot_written` or `snapshot_failed`."""
 
     def changed(self, status: Status) -> None:
         """Report that this node's status has changed."""
@@ -106,4 +127,6 @@ class CoreContext(msgspec.Struct, frozen=True, kw_only=True):
     random: Callable[[], float]
     timing: Timing
     compact_entries: int
+    """The number of applied entries after which a snapshot is made."""
     keep_entries: int
+    """The number of entries that stay in the log after a snapshot, for followers that lag."""

@@ -13,23 +13,31 @@ from ariacluster_node.raft.transport.messages import RequestVote, RequestVoteRep
 from ariacluster_node.raft.voter_configuration import majority
 
 MAX_TERM_JUMP = 1_000_000
-"""More elections than a node can miss in months. Without a limit, one message could exhaust the terms."""
+"""Limit for how far one message may raise this node's term. Without it, one message could exhaust the terms.
+
+It is more elections than a node can miss in months.
+"""
 
 
 class _SyncObj(RaftBase):
-    """Elections."""
+    """The layer of the Raft core that elects a leader, transfers the leadership, and computes the leader's lease."""
 
     def __init__(self, given: CoreContext) -> None:
         self._votes: set[str] = set()
         self._pre_votes: set[str] | None = None
+        """The nodes that have granted a pre-vote to this node; None while it isn't asking for any."""
         self._won_pre_vote = False
         self._transfer_term = 0
-        """Term in which the leader has asked this node to start an election."""
-        self._leader_contact = now()  # a lease granted before the restart may still be valid
+        """The term of the election that the leader has asked this node to start, to take over the leadership."""
+        self._leader_contact = now()
+        """When this node last heard from a leader. For an election timeout after that, it votes for nobody else.
+
+        It starts as the current time, because a lease that this node granted before its restart may still be valid.
+        """
         self._given_up: float | None = None
         """Time at which this leader gave up its lease for a transfer."""
         self.lease_until = 0.0
-        """On the library's clock; may be read from any thread."""
+        """The time until which no other leader can be elected, on the library's clock. Any thread may read it."""
         super().__init__(given)
 
     def __generateRaftTimeout(self) -> float:
@@ -43,13 +51,13 @@ class _SyncObj(RaftBase):
         leader when it returns.
         """
         voters, may_lead = self._configurations.latest.voters, self._may_lead()
-        if self.__raftLog.is_full:  # It could not store its own vote.
+        if self.__raftLog.is_full:  # With a full disk, this node could not store its vote for itself.
             may_lead = False
         elif voters == (self._me,) or (may_lead and (self._won_pre_vote or self.__transferInProgress)):
             self._won_pre_vote = False
             self._pre_votes = None
             return True
-        # Pre-votes are cheap, and voters that still trusted the leader may time out soon.
+        # Ask again soon: pre-votes are cheap, and voters that still trust the leader may time out in a moment.
         self.__raftElectionDeadline = now() + self.__generateRaftTimeout() / 3
         self._on_leader_lost()
         if may_lead:
@@ -73,8 +81,8 @@ class _SyncObj(RaftBase):
         return RequestVote(term, last, last_term, pre, not pre and term == self._transfer_term)
 
     def _on_request_vote(self, node: Node, request: RequestVote) -> None:
-        sticky = self._isLeader() or now() - self._leader_contact < self._timing.election_s[0]
-        if (sticky and not request.transfer) or request.term < self.__raftCurrentTerm:
+        has_current_leader = self._isLeader() or now() - self._leader_contact < self._timing.election_s[0]
+        if (has_current_leader and not request.transfer) or request.term < self.__raftCurrentTerm:
             # §4.2.3: a node that has a current leader neither votes nor adopts the term.
             self._reply(node.id, RequestVoteReply(self.__raftCurrentTerm, False, request.pre))
             return
@@ -90,7 +98,7 @@ class _SyncObj(RaftBase):
         if granted:
             if self.__votedForNodeId is None:
                 self.__setCurrentTerm(self.__raftCurrentTerm, node.id)
-            granted = self.__raftLog.is_vote_saved  # It is, unless the disk is full.
+            granted = self.__raftLog.is_vote_saved  # A vote that a full disk could not store must not be granted.
             self.__raftElectionDeadline = now() + self.__generateRaftTimeout()
         self._reply(node.id, RequestVoteReply(self.__raftCurrentTerm, granted))
 
@@ -110,7 +118,7 @@ class _SyncObj(RaftBase):
             self._count_votes()
 
     def _count_votes(self) -> None:
-        """Become leader with a majority of votes. A single voter wins with its own."""
+        """Become leader if this candidate has a majority of the votes. A single voter wins with its own vote."""
         if not self.__raftLog.is_vote_saved:
             return
         if self.__raftState == _RAFT_STATE.CANDIDATE and self._is_majority(self._votes):
@@ -121,8 +129,8 @@ class _SyncObj(RaftBase):
         return len(votes.intersection(voters)) >= majority(voters)
 
     def _on_timeout_now(self, node: Node, request: TimeoutNow) -> None:
-        own = self._me in self._configurations.latest.voters
-        if request.term == self.__raftCurrentTerm and node == self.__raftLeader and own:
+        is_voter = self._me in self._configurations.latest.voters
+        if request.term == self.__raftCurrentTerm and node == self.__raftLeader and is_voter:
             self.__transferInProgress = True
             self._transfer_term = request.term + 1
             self.__raftElectionDeadline = 0
@@ -152,7 +160,11 @@ class _SyncObj(RaftBase):
         super().__onBecomeLeader()
 
     def _learn_term(self, term: int) -> None:
-        """Adopt a peer's later term. If it is too far ahead, advance by the limit and disconnect, so that terms converge."""
+        """Adopt a later term that another node has named, and become a follower.
+
+        If the term is more than `MAX_TERM_JUMP` ahead, advance only by that much and raise `Inconsistent`, which disconnects
+        the node. So the terms still converge step by step.
+        """
         known = self.__raftCurrentTerm
         self._step_down(min(term, known + MAX_TERM_JUMP))
         if term > known + MAX_TERM_JUMP:
@@ -166,7 +178,7 @@ class _SyncObj(RaftBase):
         self._on_leader_lost()
 
     def _follow(self, node: Node, term: int) -> bool:
-        """Follow the leader of `term`. Return False if this term is outdated."""
+        """Accept `node` as the leader of `term`, and restart the election timer. Return False if that term is outdated."""
         if term < self.__raftCurrentTerm:
             return False
         if self._isLeader() and term == self.__raftCurrentTerm:
@@ -189,33 +201,39 @@ class _SyncObj(RaftBase):
         return True
 
     def _schedule_election(self, lost_leader: str) -> None:
-        """Become a candidate as soon as the others may vote again. Voters take turns, so that they don't split the vote."""
+        """After the leader has disconnected, set this node's election for the moment when the other voters may vote again.
+
+        The voters start one after another in the order of their ids, so that they don't split the vote.
+        """
         successors = sorted(set(self._configurations.latest.voters) - {lost_leader})
         if self._me in successors and not self.__transferInProgress:
-            # Even the first one waits a little: the others may have received the last heartbeat later.
+            # Even the first voter waits a little, because the others may have received the last heartbeat later.
             delay = (successors.index(self._me) + 0.25) * self._timing.stagger_s
             self.__raftElectionDeadline = self._leader_contact + self._timing.election_s[0] + delay
 
     def transfer(self, to: str | None = None) -> None:
-        """On the leader: ask the voter `to`, or the most advanced one, to take over. Nothing happens while it lacks entries."""
+        """On the leader: ask the voter `to`, or the most up-to-date voter, to take over.
+
+        Nothing happens while that voter lacks entries, so the caller must repeat the call.
+        """
         if not self._isLeader():
             return
         voters = [node for node in self._peers if node in self.__otherNodes and node in self.__connectedNodes]
         voters = [node for node in voters if to in (None, node.id)]
-        ahead = max(voters, key=lambda node: (self._progress[node].match, node.id), default=None)
-        if ahead is not None and self._progress[ahead].match == self.__raftLog[-1][1]:
+        successor = max(voters, key=lambda node: (self._progress[node].match, node.id), default=None)
+        if successor is not None and self._progress[successor].match == self.__raftLog[-1][1]:
             if self._given_up is None:
                 self._given_up = now()
-            self.lease_until = 0.0  # before sending: the successor does not wait for our lease to end
-            self.transferLeadership(ahead)
+            self.lease_until = 0.0  # Give up the lease first, because the successor does not wait for it to end.
+            self.transferLeadership(successor)
 
     def _resign(self) -> None:
         """Give up the leadership after a failed transfer, or once this node's removal from the voters is committed.
 
         After a transfer, the lease must not be renewed in this term, because the successor may still be elected.
         """
-        late = self._given_up is not None and now() - self._given_up > self._timing.election_s[1]
-        if late or (self._isLeader() and not self._may_lead()):
+        has_transfer_failed = self._given_up is not None and now() - self._given_up > self._timing.election_s[1]
+        if has_transfer_failed or (self._isLeader() and not self._may_lead()):
             self.__setState(_RAFT_STATE.FOLLOWER)
             self._on_leader_lost()
             self.__raftElectionDeadline = now() + self.__generateRaftTimeout()

@@ -28,20 +28,23 @@ from ariacluster_node.raft.voter_configuration import Configuration, Configurati
 log = structlog.get_logger()
 
 FULL_DISK_PAUSE_S = 5.0
-"""Seconds for which the leader's snapshot is ignored after it has not fit on the disk."""
+"""Seconds for which a follower ignores the leader's snapshot after it has found no room for it on the disk."""
 
 
 class _SyncObj(LeaderRole):
-    """The follower's side of replication."""
+    """The layer of the Raft core that receives log entries and snapshots from the leader."""
 
     def __init__(self, given: CoreContext) -> None:
         self._held: dict[str, AppendEntriesReply] = {}
-        """Replies that wait until their entries are on disk ("before responding to RPCs", figure 2)."""
+        """The acknowledgments that wait until their entries are on disk, by node id (Raft paper, figure 2)."""
         self._writing_since = 0.0
         self._ignores_snapshots_until = 0.0
-        self._last_heartbeat = 0.0  # last heartbeat answered during a slow write
-        self._since_snapshot = [0, 0]  # entries and bytes applied since the latest snapshot
-        self._first_commit: int | None = None  # the leader's commit index at first contact
+        self._last_heartbeat = 0.0
+        """The send time of the last heartbeat that was answered during a slow write, so that none is answered twice."""
+        self._since_snapshot = [0, 0]
+        """The number of entries, and the bytes of commands, that were applied since the latest snapshot."""
+        self._first_commit: int | None = None
+        """The leader's commit index at the first contact after the start. This node has caught up once it has applied that."""
         super().__init__(given)
 
     def _on_append_entries(self, node: Node, request: AppendEntries) -> None:
@@ -66,17 +69,22 @@ class _SyncObj(LeaderRole):
         self._acknowledge(node, agreed, request.sent)
 
     def _check_entries(self, request: AppendEntries) -> None:
-        """Raise `Inconsistent` for impossible entries. Once on disk, they would stop this node at every start."""
-        before = request.prev_term
-        for index, (command, at, term) in enumerate(request.entries, request.prev + 1):
-            if at != index or not before <= term <= request.term:
-                raise Inconsistent(f"entry {at} of term {term} cannot follow in a log of term {request.term}")
+        """Raise `Inconsistent` if the entries are out of order, or of a later version of the program.
+
+        They must not reach the disk, where they would stop this node at every start.
+        """
+        previous_term = request.prev_term
+        for index, (command, entry_index, term) in enumerate(request.entries, request.prev + 1):
+            if entry_index != index or not previous_term <= term <= request.term:
+                raise Inconsistent(f"entry {entry_index} of term {term} cannot follow in a log of term {request.term}")
             if command[:1] == REGULAR and not self._host.supports(command[1:]):
-                raise Inconsistent(f"entry {at} is of a later version of Aria Cluster; update it on this machine")
-            before = term
+                raise Inconsistent(
+                    f"entry {entry_index} is of a later version of Aria Cluster; update it on this machine"
+                )
+            previous_term = term
 
     def _find_mismatch(self, entries: Sequence[tuple[bytes, int, int]]) -> str:
-        """Return why no leader of this version can have sent these entries, or an empty string."""
+        """Return an error text if one of the entries has a list of voters that can't be decoded, else an empty string."""
         try:
             for command, _, _ in entries:
                 self.__parseChangeClusterRequest(command)
@@ -88,7 +96,7 @@ class _SyncObj(LeaderRole):
         """Return None if the log matches the leader's at `prev`, else an index at which it may match."""
         first, last = self.__raftLog[0][1], self.__raftLog[-1][1]
         if prev <= first:
-            return None  # the snapshot has it, hence it is committed
+            return None  # The snapshot covers that entry, so it is committed, and must match.
         if prev > last:
             return int(last)
         conflicting = self.__raftLog[prev - first][2]
@@ -109,7 +117,7 @@ class _SyncObj(LeaderRole):
                 if index <= self.__raftCommitIndex:
                     raise Inconsistent(f"a leader would replace entry {index}, which is committed here")
                 wal.deleteEntriesFrom(index - first)
-                self._discard_entries(partial(le, index))
+                self._discard_entries(partial(le, index))  # This selects `index` and all later entries.
                 changed = self._configurations.cut_from(index) or changed
             wal.add(command, index, term)
             last = index
@@ -118,7 +126,10 @@ class _SyncObj(LeaderRole):
             self._update_peers()
 
     def _discard_entries(self, gone: Callable[[int], bool]) -> None:
-        """Report an unknown outcome for truncated entries: they may still be committed from another node's log."""
+        """Report an unknown outcome to the proposals whose log index satisfies `gone`, because their entries were dropped.
+
+        The outcome is unknown because such an entry may still be committed from another node's log.
+        """
         for index in [index for index in self.__commandsWaitingCommit if gone(index)]:
             for _, callback in self.__commandsWaitingCommit.pop(index):
                 callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
@@ -160,18 +171,20 @@ class _SyncObj(LeaderRole):
             self._reply(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
             return
         first, last = self.__raftLog[0][1], self.__raftLog[-1][1]
-        known = first <= request.index <= last and self.__raftLog[request.index - first][2] == request.index_term
-        if request.index <= self.__raftCommitIndex or known:
+        has_last_entry = (
+            first <= request.index <= last and self.__raftLog[request.index - first][2] == request.index_term
+        )
+        if request.index <= self.__raftCommitIndex or has_last_entry:
             self._commit(min(request.index, last))
             self._acknowledge(node, request.index, request.sent)
             return
         if now() < self._ignores_snapshots_until:
             return
         try:
-            held = self._snapshots.receive(
+            received_bytes = self._snapshots.receive(
                 request.index, request.index_term, request.size, request.offset, request.data
             )
-            meta = self._snapshots.received() if held == request.size else None
+            meta = self._snapshots.received() if received_bytes == request.size else None
         except DiskFull as error:
             log.warning("snapshot waits for disk space", reason=str(error))
             self._ignores_snapshots_until = now() + FULL_DISK_PAUSE_S
@@ -182,7 +195,7 @@ class _SyncObj(LeaderRole):
             self._install(meta)
             self._acknowledge(node, meta.index, request.sent)
         else:
-            offset = held if held < request.size else 0
+            offset = received_bytes if received_bytes < request.size else 0
             self._reply(node.id, InstallSnapshotReply(self.__raftCurrentTerm, request.index, offset, request.sent))
 
     def _install(self, meta: SnapshotMeta) -> None:
@@ -194,7 +207,7 @@ class _SyncObj(LeaderRole):
         self.__raftCommitIndex = self.__raftLastApplied = meta.index
         self._commit(meta.index)
         self._since_snapshot = [0, 0]
-        self._discard_entries(partial(ge, meta.index))
+        self._discard_entries(partial(ge, meta.index))  # This selects all entries up to the snapshot's last.
         self._host.restore(meta)
         self._update_peers()
 

@@ -1,4 +1,4 @@
-"""The replicated log, and the state machine that it drives."""
+"""The interfaces between Raft and the rest of the node: the replicated log, and the state machine that it drives."""
 
 from collections.abc import Callable, Iterable
 from typing import Protocol
@@ -6,73 +6,77 @@ from typing import Protocol
 import msgspec
 
 MAX_PROPOSAL_BYTES = 32 * 1024
-"""Largest encoded proposal. PySyncObj would split a larger log entry, which it does not do safely."""
+"""Largest size of an encoded proposal. PySyncObj would split a larger log entry, which it does not do safely."""
 
 
 class StateMachine(Protocol):
     """The replicated state that the consensus drives. Every node gets the same calls in the same order."""
 
     def apply(self, index: int, payload: bytes) -> None:
-        """Apply the committed entry `index` completely or not at all. Called once per index, in order, on the loop.
+        """Apply the committed entry `index` completely or not at all. Called once per index, in order, on the event loop.
 
-        Raises `UnsupportedCommand` if a newer version wrote the entry, and `MemoryError`; the node stops then. Raises nothing
-        else.
+        Raises `UnsupportedCommand` if a newer version wrote the entry, or `MemoryError`. Both stop the node. It must raise
+        nothing else.
         """
 
     def supports(self, payload: bytes) -> bool:
-        """Return whether this node understands the entry. The leader checks this before it accepts the entry of another node.
-        Called in any thread; must be quick."""
+        """Return whether this node's version understands the entry.
+
+        A node checks this before it accepts an entry from another node. It may be called in any thread, and must be quick.
+        """
 
     def snapshot(self) -> Callable[[], Iterable[bytes]]:
-        """Freeze the current state. Called on the loop; must be quick (25 ms at 100,000 tasks).
+        """Capture the current state, and return a function that encodes it.
 
-        The returned function yields the encoded state in chunks with a bounded number of rows, the same ones at each call.
-        It may run in a thread.
+        This is called on the event loop, and must be quick (25 ms at 100,000 tasks). The returned function may run in a
+        thread. It yields chunks with a bounded number of rows, and the same chunks at each call.
         """
 
     def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
-        """Decode a snapshot without changing the current state. Called in a thread.
+        """Decode a snapshot in a thread, and return a function that replaces the current state with it.
 
-        The returned function replaces the current state; it is quick, and is called on the loop, at most once. Raises
-        `ValueError` or `UnknownSchema` if the snapshot is incomplete or has another version, and whatever `chunks` raises.
+        The returned function is quick, and is called on the event loop, at most once. Raises `ValueError` or `UnknownSchema`
+        if the snapshot is incomplete or has another version, and whatever `chunks` raises.
         """
 
 
 class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The Raft state of this node. Nodes are identified by their ids.
-
-    `leader`: None if unknown, and on a leader that lost its majority. `voters`: sorted, from the latest configuration in the
-    log, committed or not (Raft §4.1); empty on a learner that has no log yet. `applied`: index of the last applied entry.
-    `has_quorum`: a majority of the voters is reachable, as far as this node can tell. `missing`: the unreachable voters.
-    `ready`: the log on disk, and what the leader had at first contact, are applied. `replayed`: the entries on
-    disk that are known to be committed are applied, which needs no leader.
-    """
+    """The Raft state of this node. Nodes are identified by their ids."""
 
     me: str
     leader: str | None
+    """The leader's id. None if no leader is known, and on a leader that has lost its majority."""
     term: int
     voters: tuple[str, ...]
+    """The sorted voters of the latest configuration in the log, committed or not (Raft §4.1).
+
+    Empty on a learner that has no log yet.
+    """
     applied: int
+    """The index of the last entry that this node has applied."""
     has_quorum: bool
+    """Whether a majority of the voters is reachable, as far as this node can tell."""
     ready: bool
+    """Whether this node has caught up: it has applied all that the leader had committed when they first made contact."""
     missing: tuple[str, ...] = ()
+    """The voters that this node has no connection to."""
     replayed: bool = True
+    """Whether this node has applied the committed entries that it found on its disk at the start. That needs no leader."""
 
     @property
     def is_leader(self) -> bool:
+        """Whether this node is the leader."""
         return self.leader == self.me
 
 
 class Follower(msgspec.Struct, frozen=True, kw_only=True):
-    """Another node, voter or learner, as the leader sees it.
-
-    `lag`: number of log entries that it has not confirmed. `silent_for`: seconds since its last message, or since this leader
-    was elected.
-    """
+    """Another node, voter or learner, as the leader sees it."""
 
     node: str
     lag: int
+    """The number of log entries that the node has not confirmed."""
     silent_for: float
+    """Seconds since the node's last message, or since this leader was elected."""
     connected: bool
 
 
@@ -87,7 +91,7 @@ class Consensus(Protocol):
     """
 
     async def start(self) -> None:
-        """Open the log and take part. `StartFailed` if the log is unusable; nothing stays open then."""
+        """Open the log and take part in Raft. Raises `StartFailed` if the log is unusable, and leaves nothing open then."""
 
     async def stop(self) -> None:
         """Hand over the leadership if this node leads, then close everything. The node remains a voter. Idempotent."""
@@ -106,24 +110,25 @@ class Consensus(Protocol):
         """
 
     async def add_voter(self, node: str, *, timeout: float) -> None:
-        """On the leader: promote the learner `node`; returns once that is committed. A voter: no-op.
+        """On the leader: make the learner `node` a voter, and return once that is committed. Does nothing for a voter.
 
-        Raises `NoLeader` if this node does not lead, `Conflict` during another configuration change, `Unavailable` if `node` is
-        not connected or too far behind, `UnknownOutcome` if the result is unknown.
+        Raises `NoLeader` if this node does not lead, `Conflict` during another configuration change, `Unavailable` if `node`
+        is not connected or too far behind, and `UnknownOutcome` if the result is unknown.
         """
 
     async def remove_voter(self, node: str, *, timeout: float) -> None:
-        """On the leader: demote `node` to a learner; returns once that is committed. Not a voter: no-op.
+        """On the leader: make the voter `node` a learner, and return once that is committed. Does nothing for a learner.
 
-        Raises `NoLeader` if this node does not lead, `UnknownOutcome` if the result is unknown, `Conflict` during another
-        configuration change, if the other voters have no connected majority, or if `node` is this node (`transfer` first).
+        Raises `NoLeader` if this node does not lead, and `UnknownOutcome` if the result is unknown. Raises `Conflict` during
+        another configuration change, if the other voters have no connected majority, or if `node` is this node (call
+        `transfer` first).
         """
 
     async def transfer(self, *, timeout: float, to: str | None = None) -> None:
-        """On the leader: hand the leadership to the voter `to`, or to the most up-to-date one; returns once this node sees the
-        new leader.
+        """On the leader: hand the leadership to the voter `to`, or to the most up-to-date voter.
 
-        Raises `NoLeader` if this node does not lead, `Unavailable` if no voter took over in time; this node may go on leading.
+        Returns once this node sees the new leader. Raises `NoLeader` if this node does not lead, and `Unavailable` if no
+        voter took over in time. In that case, this node may go on leading.
         """
 
     def followers(self) -> list[Follower]:
@@ -136,16 +141,18 @@ class Consensus(Protocol):
         """Return the last known address of every other node, by id."""
 
     def is_connected(self, node: str) -> bool:
-        """Return whether that node has answered this one in the last three seconds, and has not hung up. Voters, and
-        learners without a leader, connect to all nodes. Cheap."""
+        """Return whether that node has answered this node in the last three seconds, and has not closed the connection.
+
+        Voters connect to all nodes, and so do learners without a leader. The call is cheap.
+        """
 
     def status(self) -> ConsensusStatus:
-        """Return the current state. Cheap."""
+        """Return this node's current Raft state. The call is cheap."""
 
     def holds_lease(self) -> bool:
         """Return whether this node leads and no other node can have been elected yet, because a majority answered recently.
 
-        Cheap. Never true on two nodes at once if their clocks run at about the same speed (Raft §6.4.1).
+        This is never true on two nodes at once if their clocks run at about the same speed (Raft §6.4.1). The call is cheap.
         """
 
     def on_change(self, callback: Callable[[], None]) -> None:

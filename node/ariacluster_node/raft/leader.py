@@ -19,15 +19,15 @@ from ariacluster_node.raft.transport.messages import (
 )
 
 MAX_BATCH = 1000
-"""Entries in one message."""
+"""Limit for the log entries in one `AppendEntries` message."""
 
 
 class _SyncObj(Elections):
-    """The leader's side of replication."""
+    """The layer of the Raft core that sends the leader's log and snapshot to the followers."""
 
     _heartbeats = 0
     _active_at = 0.0
-    """Time of the last read, write or slow reply."""
+    """The time of the last read, write or slow reply. Some time after that, the leader sends fewer heartbeats."""
 
     def _count_own(self) -> None:
         """Count the leader's own entries towards the majority once they are on its disk."""
@@ -36,9 +36,10 @@ class _SyncObj(Elections):
             self.__lastResponseTime[self.__selfNode] = now()
 
     def __sendAppendEntries(self) -> None:
-        """A heartbeat is due."""
+        """Send a heartbeat, or missing entries, to the followers. The library calls this when the heartbeat timer expires."""
         self._heartbeats += 1
-        # With fewer than three voters, a learner is about to vote, and then the lease depends on its latest answer.
+        # Learners usually get fewer heartbeats. But with fewer than three voters, a learner may become a voter at any
+        # moment, and then the lease depends on its latest answer.
         to_all = self._heartbeats % self._timing.learner_slowdown == 0 or len(self._configurations.latest.voters) < 3
         for node in self._peers:
             self._replicate(node, heartbeat=to_all or node in self.__otherNodes)
@@ -55,7 +56,7 @@ class _SyncObj(Elections):
         if not heartbeat and (is_current or (progress.probing and not progress.answered)):
             return
         if self._links.congested(node.id):
-            return  # it has unread messages, which count as heartbeats
+            return  # The follower still has messages to read, and those count as heartbeats.
         if progress.next <= self.__raftLog[0][1]:
             self._send_snapshot(node, progress, heartbeat=heartbeat)
             return
@@ -73,6 +74,7 @@ class _SyncObj(Elections):
             self._append(node, progress, [])
 
     def _append(self, node: Node, progress: Progress, entries: list[tuple[bytes, int, int]]) -> None:
+        """Send one `AppendEntries` with these entries, which follow `progress.next - 1`. Without entries, it is a heartbeat."""
         if entries:
             self._active_at = now()
         prev = progress.next - 1
@@ -82,6 +84,7 @@ class _SyncObj(Elections):
         progress.sent_commit = min(commit, prev + len(entries))
 
     def _batch(self, first: int) -> list[tuple[bytes, int, int]]:
+        """Return as many entries from index `first` on as fit into one message, and at least one if there is any."""
         entries: list[tuple[bytes, int, int]] = self.__getEntries(first, MAX_BATCH)
         size = 0
         for number, entry in enumerate(entries):
@@ -91,7 +94,7 @@ class _SyncObj(Elections):
         return entries
 
     def _send_snapshot(self, node: Node, progress: Progress, *, heartbeat: bool) -> None:
-        """One piece at a time: the next one goes when the last was answered."""
+        """Send the next piece of the snapshot to a follower, once it has answered the last piece or a heartbeat is due."""
         outgoing = progress.begin_sending(self._snapshots.outgoing)
         if not progress.answered and not heartbeat:
             return
@@ -101,13 +104,16 @@ class _SyncObj(Elections):
         self._links.send(node.id, InstallSnapshot(term, meta.index, meta.term, outgoing.size, offset, data, now()))
 
     def _answered(self, node: Node, term: int, sent: float) -> Progress | None:
-        """Record a reply in `term` to a message sent at `sent`. Return None if it belongs to another leadership."""
+        """Record a follower's reply to a message that was sent at the time `sent`, and return the follower's progress.
+
+        Returns None if the reply is of another term, or if this node doesn't lead.
+        """
         if term > self.__raftCurrentTerm:
             self._learn_term(term)
         progress = self._progress.get(node)
         if term != self.__raftCurrentTerm or progress is None or not self._isLeader():
             return None
-        if sent > now():  # it would prolong the lease
+        if sent > now():  # A time in the future would prolong the lease.
             raise Inconsistent(f"{node.id} replied to a message from the future")
         progress.record_reply(sent, now())
         if progress.responded - sent > self._timing.slow_reply_s:

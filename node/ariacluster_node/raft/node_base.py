@@ -34,11 +34,11 @@ REGULAR, NO_OP, MEMBERSHIP = (
 
 
 CAUGHT_UP = 1000
-"""A learner that lags by at most this many committed entries may become a voter."""
+"""A learner may become a voter if it lacks at most this many committed entries."""
 
 
 class Peer(Node):  # type: ignore[misc]  # the library has no types
-    """The library's node, identified by its id. The hash is cached, because set lookups are frequent."""
+    """A node as PySyncObj represents it, identified by its id. The hash is cached, because set lookups are frequent."""
 
     id = ""
     _hash = 0
@@ -55,13 +55,14 @@ class Peer(Node):  # type: ignore[misc]  # the library has no types
 
 
 peer_of = lru_cache(maxsize=1024)(Peer)
-"""Reuses the objects, so that sets and dictionaries compare them by identity."""
+"""Returns the `Peer` for a node id. It reuses the objects, so that sets and dictionaries can compare them by identity."""
 
 _DUMMY_PEER = Peer("")
+"""A voter that doesn't exist and never has an entry. It corrects the library's majority count; see `_update_peers`."""
 
 
 class _Outbox:
-    """Replace the library's transport, and pass its messages to `report`."""
+    """Stands in for PySyncObj's network transport, and passes each message that the library sends to `report`."""
 
     ready = True
 
@@ -69,7 +70,7 @@ class _Outbox:
         self.send = report
 
     def _nothing(self, *_: Any) -> None:
-        """Nothing to do."""
+        """Ignore a call of the library that only its own transport needs."""
 
     setOnNodeConnectedCallback = setOnNodeDisconnectedCallback = setOnMessageReceivedCallback = _nothing
     setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = _nothing
@@ -77,11 +78,11 @@ class _Outbox:
 
 
 class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
-    """Voters and peers."""
+    """The layer of the Raft core that keeps track of the voters and of the connected nodes."""
 
     # Private attributes of the library that the subclasses use.
     __selfNode: Node
-    __otherNodes: set[Node]  # the other voters, and two more: see `_update_peers`
+    __otherNodes: set[Node]  # The other voters, a dummy peer, and this node if it votes; see `_update_peers`.
     __readonlyNodes: set[Node]  # connected learners
     __connectedNodes: set[Node]
     __raftState: int
@@ -109,13 +110,13 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._timing = given.timing
         self._configurations = Configurations()
         self._peers: list[Node] = []
-        """All replication targets, in a stable order."""
+        """All nodes that get the log from this node if it leads: other voters and connected learners, sorted by id."""
         self._progress: dict[Node, Progress] = {}
         """Progress of each follower, while this node is the leader."""
         self.followers: tuple[FollowerStatus, ...] = ()
-        """A copy of the progress that any thread may read."""
+        """The state of each follower while this node leads. It is an immutable copy, so any thread may read it."""
         self._pending_requests: dict[int, Any] = {}
-        """Tokens of pending ReadIndex requests, by number."""
+        """The callers' tokens for the reads that were sent to the leader and await its reply, by request number."""
         self._refusal: AriaClusterError | None = None
         """Reason why the last voter change was rejected."""
         super().__init__(
@@ -127,6 +128,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         )
 
     def _note_configuration(self, command: bytes, index: int) -> bool:
+        """Record the voters if the log entry at `index` changes them, and return whether it does."""
         voters = self.__parseChangeClusterRequest(command)
         if voters is not None:
             self._configurations.add(index, voters)
@@ -153,7 +155,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         self._links.want(None if everybody else voters)
 
     def _update_progress(self) -> None:
-        """Track the progress of the current followers."""
+        """On the leader: start tracking the progress of new followers, and stop tracking those that are gone."""
         for node in self._peers:
             if node not in self._progress:
                 self._progress[node] = Progress(self.__raftLog[-1][1] + 1, now())
@@ -176,7 +178,10 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         )
 
     def __changeCluster(self, voters: Voters) -> bool:
-        """Return whether the voter change may be appended; it then applies at once (§4.1). Replaces the library's check."""
+        """Return whether the leader may append this change of the voters, and if so, put it into effect at once (§4.1).
+
+        This replaces the library's check. The reason for a refusal is left in `_refusal`.
+        """
         quorum_since = now() - self._timing.quorum_s
         responsive = {node.id for node, progress in self._progress.items() if progress.responded > quorum_since}
         connected = {node.id for node in self.__connectedNodes} & responsive
@@ -196,7 +201,8 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         if self._refusal is not None:
             return False
         for promoted in set(voters) - set(self._configurations.latest.voters):
-            self.__lastResponseTime[peer_of(promoted)] = now()  # as a learner, it was rarely asked
+            # A learner gets few heartbeats, so its last reply may be old. Don't let that count against the majority.
+            self.__lastResponseTime[peer_of(promoted)] = now()
         self._configurations.add(self.__raftLog[-1][1] + 1, voters)
         self._update_peers()
         return True
@@ -205,7 +211,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
         return voter_configuration.decode(command[1:]) if command[:1] == MEMBERSHIP else None
 
     def _on_leader_lost(self) -> None:
-        """Fail the requests that were sent to the lost leader."""
+        """Forget the current leader, and fail the requests that were sent to it."""
         if self.__raftLeader is not None:
             self.__raftLeader = None
             self._update_connections()
@@ -215,7 +221,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]  # the library has no types
             self._host.settle(token, Outcome.NOT_TAKEN, None)
 
     def _reply(self, peer: str, reply: Message) -> None:
-        """Send a reply that names the current term, unless a full disk has kept that term from being stored (§5.2)."""
+        """Send a reply to `peer`, unless a full disk has kept the current term and vote from being stored (§5.2)."""
         if self.__raftLog.is_vote_saved:
             self._links.send(peer, reply)
 
@@ -232,11 +238,11 @@ def _settings(wal: Wal, timing: Timing) -> SyncObjConf:
     low, high = timing.election_s
     return SyncObjConf(
         autoTick=False,
-        journalFile=wal,  # see `pysyncobj_patch`
+        journalFile=wal,  # `pysyncobj_patch` makes the library use this object as its journal.
         raftMinTimeout=low,
         raftMaxTimeout=high,
         appendEntriesPeriod=timing.heartbeat_s,
-        appendEntriesUseBatch=True,  # we send at the end of each tick
+        appendEntriesUseBatch=True,  # The core sends new entries itself, at the end of each tick.
         leaderFallbackTimeout=timing.quorum_s,
         commandsQueueSize=MAX_QUEUED,
         commandsWaitLeader=False,  # a queued command would outlive the deadline of its caller

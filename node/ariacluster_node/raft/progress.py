@@ -13,14 +13,18 @@ class Progress:
     """
 
     def __init__(self, following: int, now: float) -> None:
-        """`following`: index of the first entry to send."""
+        """Start by probing at the index `following`, which is that of the first entry to send."""
         self.match = 0
-        """Highest matching index on the follower's disk. Never decreases during a leadership."""
+        """The highest index up to which the follower's disk matches the leader's log. It never decreases during a leadership.
+        """
         self.next = following
+        """The index of the next entry to send."""
         self.probing = True
+        """Whether the leader is still searching for the index up to which the logs match."""
         self.answered = True
-        """While probing: the last message was answered, so another may be sent."""
+        """While probing: whether the last message was answered, so that another may be sent."""
         self.sent_commit = 0
+        """The commit index that the follower can know from the last message."""
         self.probed = 0.0
         """Time of the last probe. Rejections of earlier messages are ignored."""
         self.responded = now
@@ -28,7 +32,9 @@ class Progress:
         self.acknowledged = 0.0
         """Time at which the latest acknowledged message was *sent*."""
         self.outgoing: Outgoing | None = None
+        """The snapshot that is being sent to the follower, if any."""
         self.offset = 0
+        """The bytes of that snapshot that the follower has confirmed."""
 
     def accepted(self, index: int) -> None:
         """Record that the log matches up to `index`."""
@@ -41,7 +47,7 @@ class Progress:
     def rejected(self, match_hint: int, sent: float) -> None:
         """Record that a message sent at `sent` was rejected. The log matches at most up to `match_hint`."""
         if match_hint < self.match or (self.probing and sent < self.probed):
-            return  # late, or of an earlier try
+            return  # The rejection is outdated: the follower has confirmed more since, or a newer probe was sent.
         self.next = max(self.match + 1, min(self.next, match_hint + 1))
         self.probing = self.answered = True
 
@@ -58,13 +64,14 @@ class Progress:
         self.stop_sending()
 
     def begin_sending(self, open_snapshot: Callable[[], Outgoing]) -> Outgoing:
-        """Start sending this open snapshot."""
+        """Return the snapshot that is being sent to the follower. If there is none yet, open one with `open_snapshot`."""
         if self.outgoing is None:
             self.outgoing, self.offset = open_snapshot(), 0
             self.answered = True
         return self.outgoing
 
     def stop_sending(self) -> None:
+        """Close the snapshot that is being sent to the follower, if any."""
         if self.outgoing is not None:
             self.outgoing.close()
             self.outgoing = None

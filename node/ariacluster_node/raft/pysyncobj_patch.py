@@ -38,13 +38,16 @@ def _refuse(*_: Any, **__: Any) -> NoReturn:
 
 class _NoPoller:
     def poll(self, timeout: float) -> None:
-        """No sockets are waited for."""
+        """Return at once. The library's tick must never wait for sockets, because it has none."""
 
 
 CLOCK: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
 )
-"""Includes time in suspend where possible, so that a leader that wakes up knows that its lease has expired."""
+"""The clock of Raft, in seconds.
+
+It includes the time in suspend where possible, so that a leader that wakes up knows that its lease has expired.
+"""
 
 
 def install(clock: Callable[[], float] = CLOCK) -> None:
@@ -61,12 +64,12 @@ def install(clock: Callable[[], float] = CLOCK) -> None:
 
 
 def now() -> float:
-    """Seconds on the library's clock."""
+    """Return the seconds on the clock that was given to `install`. Simulations replace that clock."""
     return float(pysyncobj.syncobj.monotonicTime())
 
 
 def check_version() -> None:
-    """Raise `StartFailed` for any other version, because the core uses private parts of the library."""
+    """Raise `StartFailed` unless exactly `NEEDED_VERSION` of PySyncObj is installed. The core uses its private parts."""
     if VERSION != NEEDED_VERSION:
         raise StartFailed(
             f"PySyncObj {NEEDED_VERSION} is needed, and {VERSION} is installed. "

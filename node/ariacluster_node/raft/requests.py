@@ -25,7 +25,7 @@ from ariacluster_node.raft.transport.messages import (
 )
 
 _DISK_FULL = 20
-"""A reason besides those of the library: the change needs the vote of a node that can't write its log."""
+"""Our own addition to PySyncObj's `FAIL_REASON` codes: the change needs the vote of a node that can't write its log."""
 
 _OUTCOMES = {
     _DISK_FULL: Outcome.DISK_FULL,
@@ -36,21 +36,22 @@ _OUTCOMES = {
     FAIL_REASON.DISCARDED: Outcome.NOT_TAKEN,  # another entry was committed at its index
     FAIL_REASON.REQUEST_DENIED: Outcome.REFUSED,
 }
-"""For all other reasons, the outcome is unknown."""
+"""Translates PySyncObj's `FAIL_REASON` codes. Any code that is missing here means `Outcome.UNKNOWN`."""
 
 
 class _SyncObj(Compaction):
-    """Requests and their outcomes."""
+    """The layer of the Raft core that takes proposals, voter changes and reads, and reports their outcomes."""
 
     def __init__(self, given: CoreContext) -> None:
         self._reads: list[tuple[int, Any]] = []
-        """Reads that wait until an index is applied."""
+        """The reads that wait for an entry to be applied: its index, and the caller's token."""
         super().__init__(given)
-        # The library counts from 0 after a restart: a late answer to the dead process would settle another command.
+        # Start the request numbers at random. The library starts at 0, so after a restart, a late reply to a request of the
+        # previous process would be taken for the reply to a new one.
         self.__commandsLocalCounter = int(given.random() * 2**48)
 
     def submit(self, payload: bytes, token: Any) -> None:
-        """Propose `payload`. `settle(token, …)` reports the result, unless the leader never responds."""
+        """Propose `payload` for the log. `Host.settle` reports the result with `token`, unless the leader never responds."""
         if self._blocks_commits():
             self._host.settle(token, Outcome.DISK_FULL, None)
         else:
@@ -65,7 +66,7 @@ class _SyncObj(Compaction):
         return self._me in voters and others < voter_configuration.majority(voters)
 
     def change(self, voters: Collection[str], token: Any) -> None:
-        """On the leader: set the voters, adding or removing one node."""
+        """On the leader: propose `voters` as the new voters. They must differ from the current voters by one node."""
         command = voter_configuration.encode(voters)
         if not self._isLeader():
             self._host.settle(token, Outcome.NOT_TAKEN, None)
@@ -76,7 +77,10 @@ class _SyncObj(Compaction):
             self._applyCommand(command, partial(self._settled, token), _COMMAND_TYPE.MEMBERSHIP)
 
     def read(self, token: Any) -> None:
-        """Settle once everything is applied here that was committed anywhere before this call (§6.4)."""
+        """Start a linearizable read (§6.4).
+
+        `Host.settle` gets `token` once this node has applied all that was committed anywhere before this call.
+        """
         if self._isLeader():
             index = self._safe_index()
             if index:
@@ -138,14 +142,15 @@ class _SyncObj(Compaction):
         super().__onMessageReceived(node, message)
 
     def _number(self) -> int:
+        """Return a new number for a request to the leader."""
         self.__commandsLocalCounter += 1
         return int(self.__commandsLocalCounter)
 
     def _safe_index(self) -> int:
         """Return the index that a read must wait for; 0 while the leadership is not confirmed (§6.4)."""
         self._active_at = now()
-        sure = self._isLeader() and now() < self._lease() and self.__raftCommitIndex >= self.__noopIDx
-        return int(self.__raftCommitIndex) if sure else 0
+        is_confirmed = self._isLeader() and now() < self._lease() and self.__raftCommitIndex >= self.__noopIDx
+        return int(self.__raftCommitIndex) if is_confirmed else 0
 
     def _on_read_index_request(self, node: Node, request: ReadIndexRequest) -> None:
         self._links.send(node.id, ReadIndexReply(request.request, self._safe_index()))

@@ -35,11 +35,14 @@ from ariacluster_node.system import disk_reserve
 log = structlog.get_logger()
 
 SLICE_S = 0.005
-"""Longest time that callbacks may hold the loop, so that a replay of thousands of entries does not starve the API."""
+"""Longest time for which Raft's callbacks may hold the event loop, so that replaying a long log does not starve the API."""
 
 SWITCH_INTERVAL_S = 0.001
-"""How long a thread waits before it demands the GIL. TLS releases the GIL for each record of 16 KiB, so with Python's 5 ms,
-a busy event loop could delay a full frame for almost an election timeout."""
+"""Seconds that a thread waits before it demands the GIL (`sys.setswitchinterval`).
+
+TLS releases the GIL for each record of 16 KiB. With Python's default of 5 ms, a busy event loop could therefore delay a full
+frame for almost an election timeout.
+"""
 
 Call = Callable[[], "asyncio.Future[Any] | None"]
 
@@ -54,7 +57,9 @@ class LoopBridge:
         self._loop = loop
         self._calls: collections.deque[Call] = collections.deque()
         self._armed = False
+        """Whether a run of `_pump` is already scheduled on the event loop."""
         self._waits = False
+        """Whether the queue is paused until the future of an earlier call is done."""
         self._closed = False
 
     def close(self) -> None:
@@ -75,7 +80,7 @@ class LoopBridge:
                 return
 
     def _pump(self) -> None:
-        self._armed = False  # before reading the queue, so that no later call is missed
+        self._armed = False  # Reset this before reading the queue, so that a call that is added meanwhile isn't missed.
         until = self._loop.time() + SLICE_S
         while self._calls and not self._waits and not self._closed:
             try:
@@ -92,7 +97,7 @@ class LoopBridge:
                 return
 
     def _resume(self, done: "asyncio.Future[Any]") -> None:
-        if done.cancelled():  # the loop ends
+        if done.cancelled():  # The node is stopping, so the later calls must not run.
             return
         if (error := done.exception()) is not None:
             log.error("raft callback failed", exc_info=error)
@@ -101,40 +106,65 @@ class LoopBridge:
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters of the Raft thread. `bootstrap`: create a new cluster."""
+    """The parameters of the Raft thread."""
 
     me: str
     listen: socket.socket
+    """The bound socket on which other members connect."""
     cluster_id: str
     tls: PeerTls
+    """This node's certificate and those of the members. The caller keeps them current."""
     addresses: Mapping[str, str]
+    """The last known Raft addresses (`host:port`) of the other members, by id."""
     bootstrap: bool
+    """Whether to create a cluster with this node as its only voter, unless `folder` already has a log.
+
+    Otherwise, the node is a learner until the log makes it a voter.
+    """
     folder: Path
+    """The folder with the log and the snapshots."""
     compact_entries: int
+    """The number of applied entries after which a snapshot is made."""
     timing: Timing = Timing()
     admission: Admission | None = None
+    """Decides which IP addresses may connect."""
     peers: PeerAddresses | None = None
+    """Decides which addresses this node may connect to."""
     data_folder: Path | None = None
-    """The folder whose reserve the log may use."""
+    """The folder whose reserved space (`system/disk_reserve.py`) the log may use when the disk is full."""
 
 
 class Listener(Protocol):
-    """Callbacks on the event loop. If one returns a future, later callbacks wait for it."""
+    """The callbacks of the Raft thread, which run in order on the event loop.
 
-    def on_entry(self, index: int, payload: bytes) -> None: ...
-    def on_settled(self, token: Any, outcome: Outcome, error: Any) -> None: ...
-    def on_restore(self, chunks: Any, index: int) -> "asyncio.Future[None]": ...
-    def on_freeze(self, meta: SnapshotMeta) -> None: ...
-    def on_status(self, status: Status) -> None: ...
-    def on_failure(self, error: BaseException) -> None: ...
+    If a callback returns a future, the later callbacks wait for it.
+    """
+
+    def on_entry(self, index: int, payload: bytes) -> None:
+        """Apply the committed entry at `index`."""
+
+    def on_settled(self, token: Any, outcome: Outcome, error: Any) -> None:
+        """Take the result of the request that was made with `token`. `error` explains a refusal."""
+
+    def on_restore(self, chunks: Any, index: int) -> "asyncio.Future[None]":
+        """Start replacing the state with the snapshot in `chunks`, which ends at entry `index`. Return a future for that."""
+
+    def on_freeze(self, meta: SnapshotMeta) -> None:
+        """Capture the state as applied so far, and have it written with `RaftThread.write_snapshot`."""
+
+    def on_status(self, status: Status) -> None:
+        """Take this node's new Raft status."""
+
+    def on_failure(self, error: BaseException) -> None:
+        """Handle the fatal error that has ended the Raft thread."""
 
 
 def _nothing() -> None:
-    """Do nothing; used to request a tick."""
+    """Do nothing. Passing this to `RaftThread.do` only causes a tick."""
 
 
 class RaftThread:
-    """Run the core in a thread, and implement its `Host`."""
+    """Runs the Raft core in a thread with its own event loop, and serves as the core's `Host`."""
 
     def __init__(
         self, config: RaftConfig, inbox: LoopBridge, listener: Listener, supports: Callable[[bytes], bool]
@@ -146,6 +176,7 @@ class RaftThread:
         self._callbacks: list[Call] = []
         self._calls: collections.deque[Callable[[], None]] = collections.deque()
         self._armed = False
+        """Whether a tick is already scheduled."""
         self._has_handled_event = False
         self._started: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
@@ -177,18 +208,23 @@ class RaftThread:
                 return
 
     def submit(self, payload: bytes, token: Any) -> None:
+        """Propose `payload` for the log. `Listener.on_settled` gets the result with `token`."""
         self.do(lambda: self.core.submit(payload, token))
 
     def change(self, voters: Collection[str], token: Any) -> None:
+        """On the leader: propose new voters. `Listener.on_settled` gets the result with `token`."""
         self.do(lambda: self.core.change(voters, token))
 
     def read(self, token: Any) -> None:
+        """Ask for a linearizable read. `Listener.on_settled` gets `token` once the state is current, or if that fails."""
         self.do(lambda: self.core.read(token))
 
     def transfer(self, to: str | None = None) -> None:
+        """On the leader: try once to hand the leadership to the voter `to`, or to the most up-to-date voter."""
         self.do(lambda: self.core.transfer(to))
 
     def set_address(self, node: str, address: str) -> None:
+        """Set the address (`host:port`) at which `node` is dialed."""
         self.do(lambda: self.links.set_address(node, address))
 
     def write_snapshot(self, meta: SnapshotMeta, encode: Callable[[], Iterable[bytes]]) -> None:
@@ -205,7 +241,7 @@ class RaftThread:
             self.do(lambda: self.core.snapshot_written(meta))
 
     async def stop(self) -> None:
-        """Close everything. Idempotent."""
+        """Close the connections and the log, and wait until the thread has ended. Idempotent."""
         self.do(self._end)
         await asyncio.to_thread(self._thread.join)
 
@@ -288,7 +324,7 @@ class RaftThread:
             self._arm()
 
     def _after_socket_event(self) -> None:
-        """Schedule a tick, unless the event has brought messages: then the core has decided that."""
+        """Schedule a tick after an event on a socket, unless `_receive` has already decided whether one is needed."""
         if not self._has_handled_event:
             self._arm()
         self._has_handled_event = False
@@ -300,7 +336,7 @@ class RaftThread:
             self._loop.call_soon(self._tick)
 
     def _tick(self) -> None:
-        self._armed = False  # before reading the queue, so that no later call is missed
+        self._armed = False  # Reset this before reading the queue, so that a call that is added meanwhile isn't missed.
         if self._ended.done():
             return
         try:
@@ -333,6 +369,7 @@ class RaftThread:
     # Callbacks of the core.
 
     def write(self, write: Write) -> None:
+        """Hand a write of the log to the writer thread."""
         self._writer.submit(self._write, write)
 
     def _write(self, write: Write) -> None:
@@ -345,16 +382,21 @@ class RaftThread:
             self.do(_nothing)
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> None:
+        """Queue a call of `Listener.on_entry` for each committed entry."""
         self._callbacks.extend(partial(self._listener.on_entry, index, payload) for index, payload in entries)
 
     def settle(self, token: Any, outcome: Outcome, error: Any) -> None:
+        """Queue the result of a request for `Listener.on_settled`."""
         self._callbacks.append(partial(self._listener.on_settled, token, outcome, error))
 
     def restore(self, meta: SnapshotMeta) -> None:
+        """Open the latest snapshot, and queue it for `Listener.on_restore`."""
         self._callbacks.append(partial(self._listener.on_restore, self.snapshots.chunks(), meta.index))
 
     def freeze(self, meta: SnapshotMeta) -> None:
+        """Queue the core's request for a snapshot for `Listener.on_freeze`."""
         self._callbacks.append(partial(self._listener.on_freeze, meta))
 
     def changed(self, status: Status) -> None:
+        """Queue this node's new status for `Listener.on_status`."""
         self._callbacks.append(partial(self._listener.on_status, status))

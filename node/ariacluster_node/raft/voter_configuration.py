@@ -17,19 +17,22 @@ _decoder = msgspec.msgpack.Decoder(Voters)
 
 
 def encode(voters: Collection[str]) -> bytes:
+    """Return the voters' ids as the payload of a log entry: a sorted list in MessagePack."""
     return msgspec.msgpack.encode(sorted(voters))
 
 
 def decode(data: bytes) -> Voters:
+    """Return the voters in the payload of a log entry. Raises `ValueError` if it is malformed."""
     return _decoder.decode(data)
 
 
 def majority(voters: Collection[str]) -> int:
+    """Return how many of these voters make a majority."""
     return len(voters) // 2 + 1
 
 
 class Configuration(NamedTuple):
-    """The voters from entry `since` on; 0 if they are not known yet."""
+    """The voters that apply from the log entry with the index `since` on. `since` is 0 if no voters are known yet."""
 
     since: int
     voters: Voters
@@ -46,6 +49,7 @@ class Configurations:
 
     @property
     def latest(self) -> Configuration:
+        """The configuration in effect: the last in the log, committed or not."""
         return self._known[-1]
 
     def at(self, index: int) -> Configuration:
@@ -58,6 +62,7 @@ class Configurations:
         return [self.at(index).voters, *(known.voters for known in self._known if known.since > index)]
 
     def add(self, index: int, voters: Voters) -> None:
+        """Record the voters of the log entry at `index`. Does nothing unless it is newer than the latest configuration."""
         if index > self.latest.since:
             self._known.append(Configuration(index, voters))
 
@@ -77,9 +82,12 @@ class Configurations:
 def refusal(
     old: Configuration, new: Voters, *, leader: str, commit: int, fit: Collection[str], present: Collection[str]
 ) -> AriaClusterError | None:
-    """Return why the leader must not change from `old` to `new` now, or None.
+    """Return why the leader must not change the voters from `old` to `new` now, or None if it may.
 
-    `fit`: followers that have all committed entries. `present`: those that responded recently. The leader is both.
+    Args:
+        commit: The leader's commit index.
+        fit: The followers that are up to date enough to become voters.
+        present: The followers that have responded recently. The leader always counts as present.
     """
     added, removed = set(new) - set(old.voters), set(old.voters) - set(new)
     if len(added) + len(removed) != 1:

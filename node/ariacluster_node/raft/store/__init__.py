@@ -3,5 +3,6 @@
 Entry point: `wal.py` and `snapshots.py`.
 
 Invariants:
-- Everything before a `sync` survives a power cut. A torn tail is truncated; a corrupt middle stops the node.
+- Everything before a `sync` survives a power cut.
+- A half-written record at the end of the log (a torn write) is dropped. Damage anywhere else keeps the node from starting.
 """

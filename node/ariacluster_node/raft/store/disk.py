@@ -30,7 +30,7 @@ class File(Protocol):
         """Make the data durable. After an `OSError` its state is unknown, even if a retry succeeds."""
 
     def close(self) -> None:
-        """Idempotent; does not sync."""
+        """Close the file without syncing it. Idempotent."""
 
 
 class Reader(Protocol):
@@ -39,10 +39,10 @@ class Reader(Protocol):
     size: int
 
     def pread(self, offset: int, size: int) -> bytes:
-        """Fewer bytes only at the end."""
+        """Read `size` bytes at `offset`. Fewer bytes are returned only at the end of the file."""
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the file. Idempotent."""
 
 
 class Disk:
@@ -51,19 +51,25 @@ class Disk:
     def __init__(self, folder: Path, make_room: Callable[[], bool] = lambda: False) -> None:
         self.folder = folder
         self.make_room = make_room
-        """Frees a part of the log's reserve, and returns False if that is used up."""
+        """Frees a piece of the space that is reserved for a full disk, and returns False if none is left.
+
+        `RaftThread` replaces this after it has opened the log, because only a starting node may use the last pieces.
+        """
 
     def names(self) -> list[str]:
         """Return all file names, sorted."""
         return sorted(entry.name for entry in os.scandir(self.folder) if entry.is_file(follow_symlinks=False))
 
     def read(self, name: str) -> bytes:
+        """Return the whole content of a file."""
         return (self.folder / name).read_bytes()
 
     def size(self, name: str) -> int:
+        """Return the size of a file in bytes."""
         return (self.folder / name).stat().st_size
 
     def open_read(self, name: str) -> Reader:
+        """Open a file for reading at any offset."""
         return _Reader(os.open(self.folder / name, os.O_RDONLY | os.O_CLOEXEC))
 
     def create(self, name: str) -> File:
@@ -73,7 +79,7 @@ class Disk:
         )
 
     def append(self, name: str) -> File:
-        """Open an existing file. Raises `FileNotFoundError`."""
+        """Open an existing file for appending. Raises `FileNotFoundError` if it is missing."""
         return _File(os.open(self.folder / name, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC))
 
     def truncate(self, name: str, size: int) -> None:
@@ -90,10 +96,11 @@ class Disk:
         os.replace(self.folder / old, self.folder / new)
 
     def remove(self, name: str) -> None:
+        """Delete a file. That is durable only after `sync_folder`."""
         os.unlink(self.folder / name)
 
     def sync_folder(self) -> None:
-        """Make all names durable."""
+        """Sync the folder itself, so that created, renamed and deleted files survive a power cut."""
         folder = os.open(self.folder, os.O_RDONLY | os.O_CLOEXEC)
         try:
             os.fsync(folder)
@@ -142,4 +149,4 @@ class _Reader:
             os.close(fd)
 
     def __del__(self) -> None:
-        self.close()  # opened for later, but never read
+        self.close()  # A snapshot that was opened for a restore may never be read, and so never be closed.

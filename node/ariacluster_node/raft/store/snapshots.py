@@ -13,7 +13,7 @@ import struct
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -26,21 +26,27 @@ from ariacluster_node.system.disk_reserve import is_disk_full
 log = structlog.get_logger()
 
 STEP_BYTES = 1024 * 1024
-"""Bytes written per step, and at least one chunk."""
+"""Bytes of a snapshot that are collected for one write. A single chunk may be larger."""
 
 SYNC_BYTES = 4 * 1024 * 1024
-"""Sync interval, so that the final sync of a large file does not stall the log."""
+"""Bytes of a snapshot after which it is synced, so that one large sync at the end does not stall the log."""
 
 MAX_CHUNK_BYTES = 16 * 1024 * 1024
-"""Chunks are held in memory, so a damaged length must be bounded."""
+"""Largest size of a snapshot's chunk. A chunk is read into memory, so a damaged length field must not be trusted."""
 
 MAGIC: Final = b"ARIASNP"
 FORMAT: Final = 1
 HEADER: Final = struct.Struct("<7sBI")
-"""Magic, format, length of the meta; the meta in msgpack and a CRC of all this follow."""
+"""The start of a snapshot file: magic bytes, format number, and the length of the `SnapshotMeta`.
+
+The `SnapshotMeta` in MessagePack follows, and then a CRC of everything before it.
+"""
 
 CHUNK: Final = struct.Struct("<II")
-"""Length and CRC of a chunk. A length of 0 is the end mark: how many chunks there were, and a CRC, follow."""
+"""The header of a chunk in a snapshot file: its length and CRC.
+
+A length of 0 marks the end of the file. It is followed by the number of chunks and a last CRC.
+"""
 
 _LENGTH: Final = struct.Struct("<I")
 _CRC: Final = struct.Struct("<I")
@@ -51,16 +57,17 @@ _PART: Final = "snapshot.part"
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, kw_only=True):
-    """The last entry in a snapshot, the voters at that point, and the index of their configuration."""
+    """Says where in the log a snapshot was taken: the index and term of its last entry, and the voters at that point."""
 
     index: int
     term: int
     voters: tuple[str, ...]
     config_index: int
+    """The index of the log entry that has set these voters."""
 
 
 class Snapshots:
-    """A node's snapshots. Used by one thread; only `write` may run in another, because it touches just its own file."""
+    """The snapshot files of a node. Only one thread may use this, except for `write`, which touches just its own file."""
 
     def __init__(self, disk: Disk) -> None:
         """Verify the existing snapshot. Raises `StartFailed` if it is damaged or unreadable."""
@@ -75,7 +82,7 @@ class Snapshots:
             if snapshot_names:
                 self.latest = self._verify(snapshot_names[-1])
                 self.size = disk.size(snapshot_names[-1])
-            disk.sync_folder()  # the rename may be in the kernel's cache only
+            disk.sync_folder()  # Make the newest snapshot's name durable before the older snapshots are deleted.
             for name in (*snapshot_names[:-1], *filter(_LEFTOVER.fullmatch, names)):
                 disk.remove(name)
         except OSError as error:
@@ -108,7 +115,7 @@ class Snapshots:
                 yield
             file.sync()
             yield
-            self._verify(partial)  # the log is truncated afterwards
+            self._verify(partial)  # Read the file back, because the log entries that it replaces are deleted next.
             self._disk.rename(partial, name)
             self._disk.sync_folder()
         except Exception:
@@ -163,18 +170,18 @@ class Snapshots:
     # Receiving.
 
     def receive(self, meta_index: int, meta_term: int, size: int, offset: int, data: bytes) -> int:
-        """Store a piece of the leader's snapshot. Return the bytes received so far; 0 means start again.
+        """Store a piece of the leader's snapshot, and return the bytes received so far; 0 tells the leader to start again.
 
-        Pieces out of order or beyond `size` are ignored. The first piece of another snapshot discards the current one.
-        Raises `DiskFailed`.
+        Pieces out of order or beyond `size` are ignored. The first piece of another snapshot discards the current one. Raises
+        `DiskFailed`.
         """
-        of = (meta_index, meta_term, size)
+        identity = _Identity(meta_index, meta_term, size)
         try:
-            if self._incoming is None or self._incoming.of != of:
+            if self._incoming is None or self._incoming.identity != identity:
                 if offset:
                     return 0
                 self._forget()
-                self._incoming = _Incoming(of, self._disk.create(_PART))
+                self._incoming = _Incoming(identity, self._disk.create(_PART))
             incoming = self._incoming
             if offset == incoming.held and offset + len(data) <= size:
                 incoming.take(data)
@@ -183,12 +190,13 @@ class Snapshots:
             raise self._not_received(error) from error
 
     def received(self) -> SnapshotMeta | None:
-        """Return the metadata once the snapshot is complete, verified and durable. Then call `adopt` and reset the log.
+        """Verify the snapshot that `receive` has collected, make it durable, and return its metadata.
 
-        Returns None if it is incomplete, or damaged and therefore discarded. Raises `DiskFailed`.
+        The caller must then call `adopt` and reset the log. Returns None if the snapshot is incomplete, or damaged and
+        therefore discarded. Raises `DiskFailed`.
         """
         incoming = self._incoming
-        if incoming is None or incoming.held < incoming.of[2]:
+        if incoming is None or incoming.held < incoming.identity.size:
             return None
         try:
             incoming.file.sync()
@@ -197,7 +205,7 @@ class Snapshots:
             except _Damaged as error:
                 log.warning("received snapshot damaged", error=str(error))
                 meta = None
-            if meta is None or (meta.index, meta.term) != incoming.of[:2]:
+            if meta is None or (meta.index, meta.term) != (incoming.identity.last_index, incoming.identity.last_term):
                 self._forget()
                 return None
             self._incoming = None
@@ -242,7 +250,7 @@ class Snapshots:
 
 
 class Outgoing:
-    """A snapshot's file, held open."""
+    """An open snapshot file that is being sent or restored. It stays readable when a newer snapshot replaces it."""
 
     def __init__(self, meta: SnapshotMeta, reader: Reader) -> None:
         self.meta = meta
@@ -254,7 +262,7 @@ class Outgoing:
         return self.reader.pread(offset, n)
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the file. Idempotent."""
         self.reader.close()
 
 
@@ -262,13 +270,22 @@ class NewerFormat(DiskFailed):
     """The leader's snapshot has a format that this version can't read."""
 
 
-class _Incoming:
-    """A snapshot that is being received: its index, term and size, and the bytes so far."""
+class _Identity(NamedTuple):
+    """The values that tell one snapshot of the leader from another: index and term of its last entry, and its bytes."""
 
-    def __init__(self, of: tuple[int, int, int], file: File) -> None:
-        self.of = of
+    last_index: int
+    last_term: int
+    size: int
+
+
+class _Incoming:
+    """A snapshot that is being received from the leader, in a temporary file."""
+
+    def __init__(self, identity: _Identity, file: File) -> None:
+        self.identity = identity
         self.file = file
         self.held = 0
+        """The number of bytes that have been received so far."""
         self._unsynced = 0
 
     def take(self, data: bytes) -> None:
@@ -292,7 +309,7 @@ def _name(index: int) -> str:
 
 
 def _encoded(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytearray]:
-    """The file in pieces of about `STEP_BYTES`."""
+    """Yield the content of a snapshot file in pieces of about `STEP_BYTES`."""
     encoded = msgspec.msgpack.encode(meta)
     piece = bytearray(HEADER.pack(MAGIC, FORMAT, len(encoded)) + encoded)
     crc, count = zlib.crc32(piece), 0
@@ -318,7 +335,10 @@ def _chunk_crc(chunk: bytes, crc: int) -> int:
 
 
 def _meta(reader: Reader, path: str) -> tuple[SnapshotMeta, int, int]:
-    """Return the metadata, and the offset and initial CRC of the chunks. Raises `StartFailed` for another version."""
+    """Read the header of a snapshot file. Return the metadata, the offset of the first chunk, and the CRC up to there.
+
+    Raises `StartFailed` for another version of the format, and `_Damaged` if the header is damaged.
+    """
     head = reader.pread(0, HEADER.size)
     if len(head) == HEADER.size and head.startswith(MAGIC):
         _, version, length = HEADER.unpack(head)
@@ -338,6 +358,7 @@ def _meta(reader: Reader, path: str) -> tuple[SnapshotMeta, int, int]:
 
 
 def _chunks(reader: Reader, path: str, at: int, crc: int) -> Iterator[bytes]:
+    """Yield the chunks from the offset `at` on, and check each CRC, which continues `crc`. Raises `_Damaged`."""
     count = 0
     while len(head := reader.pread(at, CHUNK.size)) == CHUNK.size:
         length, chunk_crc = CHUNK.unpack(head)

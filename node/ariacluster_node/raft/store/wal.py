@@ -1,4 +1,4 @@
-"""Write-ahead log."""
+"""The write-ahead log: Raft's entries, term and vote, in memory and in segment files. `wal_format.py` has the format."""
 
 import threading
 from bisect import bisect_right
@@ -31,7 +31,12 @@ class Write:
     def __init__(
         self, disk: Disk, file: File | None, opening: tuple[str, bytes] | None, record: Data, place: tuple[str, int]
     ) -> None:
-        """`opening`: name and first bytes of a new segment, which replaces `file`. `place`: the record's segment and offset."""
+        """Prepare to append `record` to `file`.
+
+        Args:
+            opening: The name and first bytes of a new segment, which is created first and replaces `file`; or None.
+            place: The segment's name and the offset where the record begins. A failed attempt is cut off there.
+        """
         self.file = file
         self.is_done = False
         self.error: OSError | None = None
@@ -90,26 +95,26 @@ class Write:
 log = structlog.get_logger()
 
 SEGMENT_BYTES = 8 * 1024 * 1024
-"""Size at which a new segment starts. About this much obsolete data stays on disk."""
+"""Size of a log file at which the next one is started. About this much obsolete data stays on disk."""
 
 BASE_COMMAND: Final = b"\x01"
-"""Command of the entry that represents a snapshot: the library's NO_OP."""
+"""The command of the placeholder entry that stands for a snapshot at the start of the log: the library's NO_OP."""
 
 
 class Wal:
-    """Replace the library's journal, with the same method names. Used by one thread.
+    """The Raft log of this node. It replaces PySyncObj's journal, and has the same method names. Only one thread may use it.
 
     Changes are in memory at once. They are on disk after `sync`, or after running the `Write` from `begin` and calling
-    `finish_write`. One write is pending at a time. Term and vote are written immediately. `DiskFailed` is permanent,
-    because the kernel may drop a page that it could not write, and report success for the next sync.
+    `finish_write`. One write is pending at a time. Term and vote are written immediately. `DiskFailed` is permanent, because
+    the kernel may drop a page that it could not write, and report success for the next sync.
 
     A full disk is no failure: the write stays pending and is repeated once a second, and `synced` doesn't advance meanwhile.
     """
 
     def __init__(self, disk: Disk, *, base: tuple[int, int] | None, entropy: Callable[[int], bytes]) -> None:
-        """Open or create the log. `base`: index and term of the durable snapshot, if there is one.
+        """Open or create the log. `base` is the index and term of the snapshot on disk, if there is one.
 
-        With a base, the log contains that entry; otherwise it starts at 1 or is empty. Raises `StartFailed` if it is
+        With a base, the log contains that entry; otherwise it starts at 1 or is empty. Raises `StartFailed` if the log is
         damaged, does not match `base`, or can't be read or written.
         """
         self.synced = 0
@@ -120,20 +125,26 @@ class Wal:
         self._entropy = entropy
         self._entries: list[Entry] = []
         self._known = State()
+        """The current term, vote and commit index, which may not be on disk yet."""
         self._pending: list[Change] = []
+        """The appended entries and the truncations that no write has taken yet."""
         self._writing: Write | None = None
         self._reaches = 0
-        """The highest index that is on disk after the pending write."""
+        """The highest index that will be on disk when the pending write is done."""
         self._due = False
-        """Set once a second, to write deferred changes."""
+        """Set once a second, to write the commit index or to repeat a write that has found the disk full."""
         self._failure: DiskFailed | None = None
         self._file: File | None = None
         self._written = self._known
-        self._promising = False  # the last record may hold more than a commit index
-        self._removals_due = 0  # segments to remove after the pending write
-        # Segments in use, oldest first: the number, and a lower bound of the indexes in this and later segments.
+        """The term, vote and commit index that will be on disk when the pending write is done."""
+        self._promising = False
+        """Whether the last record has entries or a vote, and so needs another record after it; see `onOneSecondTimer`."""
+        self._removals_due = 0
+        """The number of obsolete segments that may be deleted when the pending write is done."""
         self._numbers: list[int] = []
+        """The numbers of the segment files in use, the oldest first."""
         self._lows: list[int] = []
+        """For each segment in `_numbers`: a lower bound of the entry indexes in that segment and in all later ones."""
         try:
             self._open(base)
             self._saved = self._known
@@ -146,11 +157,13 @@ class Wal:
     # Changing the log.
 
     def add(self, command: bytes, idx: int, term: int) -> None:
+        """Append an entry with the index `idx`. It is on disk after the next write."""
         entry = (command, idx, term)
         self._entries.append(entry)
         self._pending.append(entry)
 
     def clear(self) -> None:
+        """Delete all entries."""
         self._cut(0, 0)
 
     def reset(self, index: int, term: int) -> None:
@@ -177,7 +190,10 @@ class Wal:
         del self._entries[:entryTo]
 
     def sync(self) -> None:
-        """Write all changes to disk, unless it `is_full`; only the commit index may be deferred. Raises `DiskFailed`."""
+        """Write all changes to disk now, unless the disk is full. Raises `DiskFailed`.
+
+        Only a change of the commit index may be deferred.
+        """
         if self._writing is not None:
             self._writing.run()
             self.finish_write()
@@ -197,7 +213,7 @@ class Wal:
         return None
 
     def _repeat(self, writing: Write) -> Write | None:
-        """Return the pending write if it has found the disk full, and its next try is due."""
+        """Return the pending write again if it has found the disk full and its next try is due; otherwise None."""
         if not (self._due and writing.is_done and is_disk_full(writing.error)):
             return None
         self._due = writing.is_done = False
@@ -227,6 +243,7 @@ class Wal:
             self._remove_obsolete_segment()
 
     def _cut(self, place: int, index: int) -> None:
+        """Delete the entries from the list position `place` on, and queue that for the disk as a truncation at `index`."""
         del self._entries[place:]
         self._pending.append(index)
         self.synced = min(self.synced, max(index - 1, 0))
@@ -260,8 +277,7 @@ class Wal:
     # Term, vote and commit index.
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Advance the commit index, at most to the end of the log. It is written with the next record or within a
-        second.
+        """Advance the commit index, at most to the end of the log. It is written with the next record or within a second.
 
         Committed entries need not be on this disk, because a majority has them.
         """
@@ -270,6 +286,7 @@ class Wal:
             self._known = State(self._known.term, self._known.vote, commit)
 
     def getRaftCommitIndex(self) -> int:
+        """Return the highest index that is known to be committed; at least 1, which is the library's first entry."""
         return max(self._known.commit, 1)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
@@ -292,23 +309,30 @@ class Wal:
         return (self._known.term, self._known.vote) == (self._saved.term, self._saved.vote)
 
     def getCurrentTerm(self) -> int:
+        """Return the current term, which may not be on disk yet; see `is_vote_saved`."""
         return self._known.term
 
     def getVotedForNodeId(self) -> str | None:
+        """Return the node that this node has voted for in the current term, if any."""
         return self._known.vote
 
     def onOneSecondTimer(self) -> None:
-        """Schedule a write of the commit index, or of an empty record after one with entries or a vote.
+        """Schedule a write of the commit index, or of an empty record after a record with entries or a vote.
 
-        A damaged last record counts as a torn write. With another record after it, damage can be detected.
+        A damaged last record looks like a torn write, and would be dropped silently. With another record after it, the damage
+        is detected at the next start.
         """
         self._due = True
 
     # Writing.
 
     def _start_write(self, *, due: bool) -> Write:
+        """Encode all pending changes as one record, and return the write for it.
+
+        `due` says that the one-second timer has fired.
+        """
         changes = self._pending if self._known == self._written else [*self._pending, self._known]
-        known = (self._known.term, self._known.vote) != (self._written.term, self._written.vote)
+        has_new_vote = (self._known.term, self._known.vote) != (self._written.term, self._written.vote)
         opening = None
         if self._size >= SEGMENT_BYTES:
             # The current segment is completely on disk.
@@ -317,7 +341,7 @@ class Wal:
         place = name_of(self._numbers[-1]), self._size
         self._size += len(record)
         self._records += 1
-        self._promising = known or bool(self._pending)
+        self._promising = has_new_vote or bool(self._pending)
         self._pending.clear()
         self._written = self._known
         self._reaches = self._last_index()
@@ -329,7 +353,11 @@ class Wal:
     def _next_segment(
         self, number: int, before: tuple[int, int] | None, known: State, repeated: list[Change]
     ) -> tuple[str, bytes]:
-        """Start the next segment and return its name and first bytes. `repeated`: changes that may not be on disk yet."""
+        """Switch to a new segment, and return its name and first bytes for a `Write`.
+
+        `before` is the number and valid length of the previous segment. `repeated` has the changes to write again, because
+        they may not be on disk yet.
+        """
         self._salt = int.from_bytes(self._entropy(8), "little")
         state = State(known.term, known.vote, known.commit, before)
         first = first_bytes([*repeated, state], number, self._salt)
@@ -340,8 +368,11 @@ class Wal:
         return name_of(number), first
 
     def _remove_obsolete_segment(self) -> None:
-        """Remove one obsolete segment. This can take milliseconds. It is harmless if a power cut undoes it."""
-        # A cut lowers `_lows` at once, but the segments are needed until it is on disk.
+        """Delete the oldest segment file if none of its entries is needed any more.
+
+        This can take milliseconds. It is harmless if a power cut undoes it.
+        """
+        # A truncation lowers `_lows` at once, but the old segments are needed until the truncation is on disk.
         has_pending_cut = any(isinstance(change, int) for change in self._pending)
         if len(self._numbers) > 1 and self._records > 1 and not has_pending_cut:
             first = self._entries[0][1] if self._entries else self.synced + 1
@@ -365,6 +396,10 @@ class Wal:
     # Reading.
 
     def _open(self, base: tuple[int, int] | None) -> None:
+        """Read the segments into memory, align the log with the snapshot at `base`, and start a new segment.
+
+        The last record may have been written but not synced before a crash. So the new segment repeats its changes.
+        """
         segment_names = [name for name in self._disk.names() if number_of(name)]
         names = [name for name in segment_names if not name.endswith(PARTIAL)]
         chain = read_chain(self._disk, names)
@@ -376,7 +411,10 @@ class Wal:
             for record in segment.records:
                 self._replay(record, name_of(segment.number))
         last = chain[-1].records[-1] if chain else []
-        lowest = min((c[1] if isinstance(c, tuple) else c for c in last if not isinstance(c, State)), default=None)
+        changed = (
+            change[1] if isinstance(change, tuple) else change for change in last if not isinstance(change, State)
+        )
+        lowest = min(changed, default=None)  # The lowest index that the last record has appended or truncated.
         if self._match_snapshot(base):
             lowest = 0
         repeated: list[Change] = []
@@ -393,7 +431,7 @@ class Wal:
             del self._numbers[-1:], self._lows[-1:]
         leftovers = [name for name in names if number_of(name) not in self._numbers]
         for name in segment_names:
-            if name.endswith(PARTIAL):  # first, so that failed starts don't pile up files
+            if name.endswith(PARTIAL):  # Delete these before writing, so that failed starts don't pile up files.
                 self._remove(name)
         opening = Write(self._disk, None, self._next_segment(number, before, self._known, repeated), b"", ("", 0))
         opening.run()
@@ -405,6 +443,10 @@ class Wal:
             self._remove(name)
 
     def _replay(self, record: list[Change], name: str) -> None:
+        """Apply one record of the segment `name` to the log in memory.
+
+        Raises `StartFailed` if the record leaves a gap in the indexes, or takes back a committed entry.
+        """
         entries, lost = self._entries, list[Entry]()
         for change in record:
             if isinstance(change, tuple):
@@ -430,15 +472,14 @@ class Wal:
         index, term = base or (0, 0)
         first, last = (entries[0][1], entries[-1][1]) if entries else (index + 1, index)
         differs = base is not None and first <= index <= last and entries[index - first][2] != term
-        if first > index + 1 or self._known.commit > max(last, index) or (differs and self._known.commit >= index):
+        has_gap = first > index + 1
+        lacks_committed = self._known.commit > max(last, index)
+        contradicts_committed = differs and self._known.commit >= index
+        if has_gap or lacks_committed or contradicts_committed:
+            snapshot = "there is no snapshot beside it" if base is None else f"the snapshot beside it ends at {index}"
             refuse(
                 f"The log in {self._disk.folder} lacks entries that this node had confirmed: it holds {first} to {last}, "
-                f"{self._known.commit} were committed, and "
-                + (
-                    f"the snapshot beside it ends at {index}."
-                    if base is not None
-                    else "there is no snapshot beside it."
-                )
+                f"{self._known.commit} were committed, and {snapshot}."
             )
         if base is None:
             return False

@@ -32,14 +32,20 @@ log = structlog.get_logger()
 MAGIC: Final = b"ARIALOG"
 FORMAT: Final = 1
 HEADER: Final = struct.Struct("<7sBQQI")
-"""Magic, format, number, salt, CRC. Every CRC includes the salt, so stale disk blocks and payloads can't pass for records."""
+"""The start of a segment file: magic bytes, format number, segment number, a random salt, and a CRC.
+
+Every CRC in the file includes the salt, so that stale disk blocks and payloads can't pass for records.
+"""
 
 MARKER: Final = b"\xffREC"
 RECORD: Final = struct.Struct("<4sQIII")
-"""Marker, salt, number within the segment, length of the body, CRC of all but the marker, and of the segment's number."""
+"""The header of a record: marker, salt, the record's number within the segment, the length of its body, and a CRC.
+
+The CRC covers the body, all these fields but the marker, and the segment's number.
+"""
 
 Entry = tuple[bytes, int, int]
-"""Command, index and term, as in the library."""
+"""A log entry as PySyncObj represents it: command, index and term."""
 
 WHAT_TO_DO: Final = (
     "Check the disk. Restore the latest version of the file; or, if the other nodes are healthy, move this node's data folder "
@@ -48,16 +54,17 @@ WHAT_TO_DO: Final = (
 
 
 class State(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Persistent state besides the entries. `before`, in record 0: number and valid length of the previous segment."""
+    """The persistent Raft state besides the entries: term, vote and commit index."""
 
     term: int = 0
     vote: str | None = None
     commit: int = 0
     before: tuple[int, int] | None = None
+    """Only in record 0 of a segment: the number and the valid length in bytes of the previous segment."""
 
 
 Change = Entry | int | State
-"""An appended entry, an index at which the log was truncated, or a new state."""
+"""One item of a record: an appended entry, the index from which the log was truncated, or a new state."""
 
 _CRC: Final = struct.Struct("<I")
 _SEED: Final = struct.Struct("<QQII")
@@ -66,7 +73,7 @@ _changes = msgspec.msgpack.Decoder(list[Change])
 
 
 class Segment(NamedTuple):
-    """The records of one file and their offsets."""
+    """The decoded content of one log file: its records, and the byte offset at which each starts."""
 
     number: int
     records: list[list[Change]]
@@ -85,6 +92,7 @@ _NAME: Final = re.compile(rf"log-(\d{{12}})(?:{re.escape(PARTIAL)})?")
 
 
 def name_of(number: int) -> str:
+    """Return the file name of the segment with this number."""
     return f"log-{number:012}"
 
 
@@ -95,17 +103,18 @@ def number_of(name: str) -> int:
 
 
 def refuse(what: str) -> NoReturn:
+    """Refuse to start the node because its log is damaged: raise `StartFailed` with the sentence `what`, and with advice."""
     raise StartFailed(f"{what} {WHAT_TO_DO}")
 
 
 def first_bytes(changes: Sequence[Change], number: int, salt: int) -> bytes:
-    """Header and record 0."""
+    """Return the beginning of a new segment file: its header, and record 0 with these changes."""
     head = HEADER.pack(MAGIC, FORMAT, number, salt, 0)[: -_CRC.size]
     return head + _CRC.pack(zlib.crc32(head)) + record_bytes(changes, number, salt, 0)
 
 
 def record_bytes(changes: Sequence[Change], number: int, salt: int, count: int) -> bytearray:
-    """Record `count` of segment `number`."""
+    """Encode the changes as a record of the segment `number`. `count` is the record's position in the segment, from 0."""
     record = bytearray(RECORD.size)
     _encoder.encode_into(changes, record, RECORD.size)
     with memoryview(record)[RECORD.size :] as body:
@@ -128,7 +137,10 @@ def read_chain(disk: Disk, names: list[str]) -> list[Segment]:
 
 
 def _read(disk: Disk, name: str, end: int | None) -> Segment:
-    """One file up to `end`, or up to its torn end if that is None."""
+    """Decode a segment file up to the byte `end`. Raises `StartFailed` if it is damaged.
+
+    For the newest segment, `end` is None, and a half-written last record is dropped.
+    """
     path, number, data = disk.folder / name, number_of(name), disk.read(name)[:end]
     salt = _salt(path, data, number)
     segment, at = Segment(number, [], []), HEADER.size
@@ -175,7 +187,10 @@ def _salt(path: Path, data: bytes, number: int) -> int:
 
 
 def _body(data: bytes, at: int, number: int, salt: int, count: int, *, at_least: bool = False) -> memoryview | None:
-    """The body of record `count` (or one of a higher count, if `at_least`) if it begins there."""
+    """Return the body of the record at the offset `at`, or None if no valid record with the number `count` begins there.
+
+    With `at_least`, a record with a higher number is accepted, too.
+    """
     if at + RECORD.size > len(data):
         return None
     marker, its_salt, its_count, length, crc = RECORD.unpack_from(data, at)

@@ -26,17 +26,20 @@ DIAL_S = 4.0
 
 PING_AFTER_S = 1.0
 SILENT_AFTER_S = 3.0
-"""Three lost pings mean a half-open connection. TCP alone would take minutes to notice."""
+"""Seconds without any data after which a connection counts as dead: three lost pings. TCP alone would take minutes."""
 
 MAX_BACKLOG_BYTES = 16 * 1024 * 1024
-"""Limit of unsent data. A peer that is this far behind does not read."""
+"""Limit for the unsent data of one connection. A peer that is this far behind has stopped reading, and is disconnected."""
 
 NOT_A_MEMBER = "it does not have the certificate of a known node"
 UNKNOWN_TO_PEER = "it does not know this node"
 CLOSED_EARLY = "it keeps closing during the handshake: is it in this cluster?"
 
 TRANSIENT_REFUSALS = (NOT_A_MEMBER, UNKNOWN_TO_PEER, CLOSED_EARLY)
-"""These are normal for a moment: a new member may dial before the others have learned of it."""
+"""The reasons for a failed handshake that are normal for a moment, and so are not logged at once.
+
+A new member may dial before the other nodes have learned of it.
+"""
 
 _LIST_HEADER_BYTES = 5
 """Largest header of a frame's list of messages (MessagePack, array 32)."""
@@ -52,40 +55,53 @@ class Stream(Protocol):
     def peer(self) -> str | None:
         """The id of the member at the other end. No data passes in either direction before it is known."""
 
-    def write(self, data: bytes) -> None: ...
+    def write(self, data: bytes) -> None:
+        """Send the data, or buffer it until that is possible. Never blocks."""
 
     def close(self) -> None:
         """Close immediately and discard unsent data. Idempotent."""
 
     @property
     def unsent(self) -> int:
-        """Bytes that the kernel has not taken yet."""
+        """The number of written bytes that the kernel has not taken yet."""
 
 
 class StreamHandler(Protocol):
-    """Events of a stream. A dialed one gets `opened` or `failed`. `lost` is called at most once, possibly after `close`."""
+    """Receives the events of a stream.
 
-    def opened(self, stream: Stream) -> None: ...
-    def failed(self) -> None: ...
-    def received(self, data: bytes) -> None: ...
+    A dialed stream first gets `opened` or `failed`. `lost` is called at most once, possibly after `close`.
+    """
+
+    def opened(self, stream: Stream) -> None:
+        """Take the stream that dialing has opened."""
+
+    def failed(self) -> None:
+        """Handle that dialing has failed."""
+
+    def received(self, data: bytes) -> None:
+        """Handle bytes from the peer. They may begin or end in the middle of a frame."""
+
     def lost(self, refusal: str | None = None) -> None:
-        """`refusal` says why the authentication has failed, if it has."""
+        """Handle the end of the stream. If the authentication has failed, `refusal` says why."""
 
 
 class Wire(Protocol):
+    """Opens streams to other nodes, over real sockets or in a simulation."""
+
     def dial(self, address: str, handler: StreamHandler) -> None:
-        """`address` is host:port or [IPv6]:port. Never raises: `opened` or `failed` comes later."""
+        """Start connecting to `host:port` or `[IPv6]:port`. Never raises: `handler` later gets `opened` or `failed`."""
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The first message of each side. `port`: where the sender listens, or 0.
+    """The first message that each side of a connection sends.
 
-    It names the cluster, because a node keeps its certificate when it moves to another one.
+    It names the cluster, because a node keeps its certificate when it moves to another cluster.
     """
 
     version: int
     cluster_id: str
     port: int
+    """The port on which the sender accepts Raft connections; 0 if there is none."""
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -97,6 +113,8 @@ _decode_hello = msgspec.msgpack.Decoder(Hello).decode
 
 
 class State(enum.Enum):
+    """The phases of a connection, in the order in which it passes through them."""
+
     DIALING = enum.auto()
     HANDSHAKING = enum.auto()
     ESTABLISHED = enum.auto()
@@ -104,19 +122,26 @@ class State(enum.Enum):
 
 
 class Owner(Protocol):
-    """Callbacks of a connection, called only from `opened`, `failed`, `received` and `lost`."""
+    """The callbacks through which a connection reports to its pool.
+
+    They are called only from the connection's `opened`, `failed`, `received` and `lost`.
+    """
 
     def refuses(self, link: "PeerConnection", peer: str) -> str | None:
         """Return a reason to reject `peer` after its hello, if there is one."""
 
-    def established(self, link: "PeerConnection") -> None: ...
-    def on_received(self, link: "PeerConnection", messages: list[Message]) -> None: ...
+    def established(self, link: "PeerConnection") -> None:
+        """Take a connection whose handshake is complete."""
+
+    def on_received(self, link: "PeerConnection", messages: list[Message]) -> None:
+        """Handle the messages of one frame. Raising `Inconsistent` closes the connection."""
+
     def closed(self, link: "PeerConnection", reason: str, *, suspect: bool) -> None:
-        """Report a closed connection. `suspect`: the peer misbehaved, which should be logged."""
+        """Handle the end of a connection. `suspect` says that the peer has misbehaved, which should be logged."""
 
 
-class PeerConnection:
-    """Implement `StreamHandler`. `peer`: the dialed node, or the stream's peer once its hello is accepted."""
+class PeerConnection(StreamHandler):
+    """One Raft connection to another node: exchanges the hellos, and then turns messages into frames and back."""
 
     def __init__(
         self,
@@ -128,8 +153,10 @@ class PeerConnection:
         peer: str | None = None,
         stream: Stream | None = None,
     ) -> None:
-        self.where = where  # the address that was dialed, or the host that it came from
+        self.where = where
+        """The address that was dialed, or the IP address from which the connection has come."""
         self.peer = peer
+        """The id of the node at the other end. For an incoming connection, None until its hello is accepted."""
         self.port = 0
         self.dialed = stream is None
         self.state = State.DIALING if stream is None else State.HANDSHAKING
@@ -139,8 +166,10 @@ class PeerConnection:
         self._clock = clock
         self._stream = stream
         self._has_hello = False
-        self._held = bytearray()  # start of an incomplete frame
-        self._due_bytes = 0  # bytes needed before parsing can continue
+        self._held = bytearray()
+        """The received bytes of a frame that is not complete yet."""
+        self._due_bytes = 0
+        """The length that `_held` must reach before parsing can continue."""
         self._queue: list[msgspec.Raw] = []
         self._queued_bytes = 0
         self._sent_at = self._received_at = self._since = clock()
@@ -189,15 +218,15 @@ class PeerConnection:
             with memoryview(chunk) as view:
                 while end - position >= _length.size:
                     (size,) = _length.unpack_from(view, position)
-                    known = self.state is State.ESTABLISHED
-                    if size > (MAX_FRAME_BYTES if known else MAX_HELLO_BYTES):
+                    is_established = self.state is State.ESTABLISHED
+                    if size > (MAX_FRAME_BYTES if is_established else MAX_HELLO_BYTES):
                         self._end("it sent an invalid frame", suspect=True)
                         return
                     start, after = position + _length.size, position + _length.size + size
                     if after > end:
                         self._due_bytes = after - position
                         break
-                    position = after  # before the callback, which may raise
+                    position = after  # Advance first, so that the frame isn't read again if the callback raises.
                     if self._has_hello:
                         self._read_frame(bytes(view[start:after]))
                     else:
@@ -213,7 +242,7 @@ class PeerConnection:
     # Called by the owner.
 
     def send(self, message: Message) -> None:
-        """Queue it for `flush`. ValueError if it would not fit a frame."""
+        """Queue a message until the next `flush`. Raises `ValueError` if it is too large for a frame."""
         body = _encode(message)
         if len(body) > MAX_FRAME_BYTES - _LIST_HEADER_BYTES:
             raise ValueError(f"a message of {len(body)} bytes does not fit a frame")
@@ -221,7 +250,7 @@ class PeerConnection:
         self._queued_bytes += len(body)
 
     def flush(self) -> None:
-        """Send all queued messages in one write."""
+        """Send all queued messages, in as few frames as possible."""
         queue, self._queue, self._queued_bytes = self._queue, [], 0
         if not queue:
             return
@@ -235,11 +264,11 @@ class PeerConnection:
 
     @property
     def backlog(self) -> int:
-        """Bytes queued and unsent."""
+        """The number of bytes that are queued here, or that the stream has not sent yet."""
         return self._queued_bytes + (self._stream.unsent if self._stream else 0)
 
     def overdue(self, now: float) -> str | None:
-        """Return the reason if the connection has timed out. Sends a ping if it is idle."""
+        """Return why the connection has timed out, or None if it hasn't. Also sends a ping if the connection is idle."""
         if self.state is State.ESTABLISHED:
             if now - self._received_at >= SILENT_AFTER_S:
                 return "it sent nothing for 3 s"
@@ -274,13 +303,15 @@ class PeerConnection:
             return
         self._has_hello = True
         if self.dialed:
-            # The responder waits for a frame, so that an attempt that was given up never replaces a working connection.
+            # Send a ping at once. The accepting side waits for a first frame before it uses the connection, so that an
+            # attempt that the dialer has given up never replaces a working connection.
             self._write(b"")
             self._establish()
         else:
             self._write(_encode(self._hello))
 
     def _read_hello(self, payload: bytes) -> str | None:
+        """Check the peer's hello, and record its id and port. Return the reason to reject the peer, or None."""
         try:
             version = _decode_version(payload).version
             if version != VERSION:

@@ -22,6 +22,7 @@ from ariacluster_node.raft.transport.connection import (
     TRANSIENT_REFUSALS,
     VERSION,
     Hello,
+    Owner,
     PeerConnection,
     State,
     Stream,
@@ -33,36 +34,53 @@ from ariacluster_node.raft.transport.messages import Message
 __all__ = ["CONGESTED_BYTES", "PeerConnections", "Stream", "StreamHandler", "Wire"]
 
 CONGESTED_BYTES = 1024 * 1024
-"""Four full batches. More would only delay later messages."""
+"""Unsent bytes above which the leader stops sending entries to a node: four full batches.
+
+More would only delay later messages.
+"""
 
 MAX_UNAUTHENTICATED = 64
-"""Accepted streams that are not authenticated yet; a handshake takes milliseconds. Above it, the host with most loses one."""
+"""Limit for the incoming connections that are still in their handshake, which normally takes milliseconds.
+
+At the limit, the oldest connection of the IP address that has the most is closed.
+"""
 
 FIRST_RETRY_S = 0.2
 LAST_RETRY_S = 2.0
 LARGER_WAITS_S = 0.3
+"""Seconds by which the node with the larger id delays dialing, so that the two nodes rarely dial at once."""
 STEADY_S = 2.0
-"""After a shorter connection, dialing is delayed. Otherwise two nodes with the same id would keep replacing each other."""
+"""A connection that ends within this many seconds counts as a failure, and the next attempt is delayed.
+
+Otherwise two nodes with the same id would keep replacing each other's connection.
+"""
 
 SWEEP_S = 0.05
-"""Interval for checking timeouts."""
+"""Shortest time between two checks of the connections' timeouts, in seconds."""
 
 SUSPEND_THRESHOLD_S = 1.0
-"""A longer gap between ticks means that this node was suspended, so the peers have not timed out."""
+"""A gap of more than this many seconds between ticks means that this node was suspended.
+
+The silence of its peers during that time is not their fault, so it doesn't count towards their timeouts.
+"""
 
 MAX_WARNINGS = 1000
+"""Limit for the remembered pairs of peer and problem that were logged. A stranger can cause any number."""
 
 REFUSALS_BEFORE_WARNING = 8
 """A refusal that may be transient is logged when it has happened this often, which takes about 8 s."""
 
 REPLACED = "another node has its address now"
-"""Normal after a machine was set up again or DHCP reassigned the address, so it is not worth a warning."""
+"""The reason for closing a dialed connection at which another member than the expected one has answered.
+
+That is normal after a machine was set up again or DHCP reassigned the address, so it is not worth a warning.
+"""
 
 log = structlog.get_logger()
 
 
 class _Peer:
-    """When to dial a node next."""
+    """The dialing state for one node: when the next attempt is due, and the attempt that is under way."""
 
     def __init__(self, due: float) -> None:
         self.due = due
@@ -70,7 +88,7 @@ class _Peer:
         self.attempt: PeerConnection | None = None
 
 
-class PeerConnections:
+class PeerConnections(Owner):
     """All connections of this node. Callbacks are called only from `tick`, `close` and the stream handlers.
 
     `on_connected` and `on_disconnected` alternate for each peer, with `on_messages` only between them. Exceptions of
@@ -91,8 +109,14 @@ class PeerConnections:
         on_messages: Callable[[str, list[Message]], None],
         is_member: Callable[[str], bool] = lambda node: True,
     ) -> None:
-        """`port`: where others can dial this node, 0 if nowhere. `clock`: monotonic seconds. `is_member`: whether a
-        node may be dialed. Addresses are also known for removed members and for strangers on the LAN."""
+        """Start without connections.
+
+        Args:
+            port: The port at which other nodes can dial this node; 0 if there is none.
+            clock: Returns monotonic seconds.
+            entropy: Returns that many random bytes, for the jitter of retries.
+            is_member: Returns whether a node may be dialed. Addresses may also be known for removed members and strangers.
+        """
         self.me = me
         self.addresses: dict[str, str] = {}
         self._hello = Hello(VERSION, cluster_id, port)
@@ -104,24 +128,28 @@ class PeerConnections:
         self._on_messages = on_messages
         self._is_member = is_member
         self._serial = 0
-        self._serials: dict[PeerConnection, int] = {}  # all open connections, oldest first
-        self._unauthenticated: dict[PeerConnection, None] = {}  # those accepted and not authenticated, the oldest first
+        self._serials: dict[PeerConnection, int] = {}
+        """All open connections, the oldest first, each with a number that grows with every new connection."""
+        self._unauthenticated: dict[PeerConnection, None] = {}
+        """The incoming connections that are still in their handshake, the oldest first. The dict is an ordered set."""
         self._established: dict[str, PeerConnection] = {}
         self._connected: frozenset[str] = frozenset()
         self._unflushed: dict[PeerConnection, None] = {}
         self._wanted: dict[str, _Peer] = {}
         self._wants_everybody = False
-        self._rejections: dict[tuple[str, str], int] = {}  # counts by peer and reason
+        self._rejections: dict[tuple[str, str], int] = {}
+        """How often each peer was rejected for each reason, so that a problem is logged only once."""
         self._swept_at = clock()
         self._sweep_due = self._swept_at
         self._is_closed = False
 
     @property
     def connected(self) -> frozenset[str]:
+        """The ids of the nodes that this node has an established connection to. Any thread may read this."""
         return self._connected
 
     def accepted(self, stream: Stream, host: str) -> StreamHandler:
-        """A connection came in from `host`, an IP address."""
+        """Take an incoming stream from the IP address `host`, and return the handler for its events."""
         link = self._begin(host, stream=stream)
         if self._is_closed:
             self._forget(link)
@@ -167,7 +195,10 @@ class PeerConnections:
             peer.backoff.reset()
 
     def send(self, node: str, message: Message) -> bool:
-        """Queue it for `flush`; False if there is no link. ValueError if it is longer than a frame."""
+        """Queue a message for `node` until the next `flush`. Return False if there is no connection to it.
+
+        Raises `ValueError` if the message is too large for a frame.
+        """
         link = self._established.get(node)
         if link is None:
             return False
@@ -245,10 +276,10 @@ class PeerConnections:
             try:
                 self._on_disconnected(node)
             except BaseException:
-                self._forget(link)  # otherwise it would leak
+                self._forget(link)  # The new connection is not registered yet, so nobody else would close it.
                 raise
             if link.state is State.CLOSED or node in self._established:
-                return  # the callback has handled it
+                return  # The callback has closed the new connection, or has established another.
         self._rejections = {key: count for key, count in self._rejections.items() if key[0] not in (node, link.where)}
         self._replace(node, link)
         log.info("peer connected", node=node, where=link.where, dialed=link.dialed)
@@ -282,7 +313,10 @@ class PeerConnections:
     # Internals.
 
     def _outranks(self, link: PeerConnection, rival: PeerConnection, node: str) -> bool:
-        """Return whether the new `link` replaces the existing `rival`; see the module's docstring."""
+        """Return whether the new `link` to `node` replaces the existing connection `rival`.
+
+        The connection that the smaller id has dialed wins. If the same side has dialed both, the newer wins.
+        """
         if link.dialed != rival.dialed:
             return link.dialed == (self.me < node)
         return self._serials[link] > self._serials[rival]
@@ -328,7 +362,7 @@ class PeerConnections:
             peer.attempt = None
 
     def _log_once(self, peer: str, what: str, **more: str) -> None:
-        """Log each problem once, not once per attempt."""
+        """Warn that `peer` was rejected for the reason `what`, but only once and not for every attempt."""
         if len(self._rejections) >= MAX_WARNINGS:
             self._rejections.clear()
         self._rejections[peer, what] = count = self._rejections.get((peer, what), 0) + 1

@@ -15,10 +15,10 @@ MAX_FRAME_BYTES = 1024 * 1024
 """Limit of an encoded frame, far above the leader's batches."""
 
 MAX_COMMAND_BYTES = MAX_PROPOSAL_BYTES + 1
-"""A command in the log is one byte for its kind, followed by the proposal."""
+"""Largest size of a command in the log: one byte for its kind, followed by the proposal."""
 
 BATCH_BYTES = 256 * 1024
-"""Size of the commands in one `AppendEntries`. A single command may be larger."""
+"""Limit for the bytes of all commands in one `AppendEntries`. A message always has room for one command."""
 
 PIECE_BYTES = 128 * 1024
 """Bytes of a snapshot in one `InstallSnapshot`."""
@@ -27,23 +27,23 @@ MAX_NUMBER = 2**62
 """Limit of terms and indexes. No cluster reaches it, and its successor still fits the format on disk."""
 
 MAX_SNAPSHOT_BYTES = 16 * 1024**3
-"""A million tasks need less than 1 GiB."""
+"""Largest snapshot that a node accepts from the leader. A million tasks need less than 1 GiB."""
 
 Index = Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)]
 Term = Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)]
 Size = Annotated[int, msgspec.Meta(ge=0, le=MAX_SNAPSHOT_BYTES)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
-"""Monotonic time; neither infinite nor NaN."""
+"""A time on the sender's monotonic clock. The bounds exclude infinity and NaN."""
 
 Command = Annotated[bytes, msgspec.Meta(min_length=1, max_length=MAX_COMMAND_BYTES)]
 
 
 class Inconsistent(Exception):
-    """An invariant is violated. If a peer's message caused it, the peer is disconnected; otherwise the node stops."""
+    """An invariant of Raft is violated. If a peer's message caused it, the peer is disconnected; otherwise the node stops."""
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Entries after `prev` as command, index and term. Without entries, a heartbeat."""
+    """The leader's request to append entries after the entry with index `prev`. Without entries, it is a heartbeat."""
 
     term: Term
     prev: Index
@@ -51,34 +51,38 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=1):
     commit: Index
     sent: Seconds
     entries: list[tuple[Command, Index, Term]]
+    """The entries, each as command, index and term."""
 
 
 class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """With `ok`, the log on disk matches the leader's up to `index`; otherwise it may match at `index`.
-
-    A rejection with `index` 0 only means that the request's term is outdated.
-    """
+    """A follower's answer to `AppendEntries`, or to the last piece of a snapshot."""
 
     term: Term
     ok: bool
     index: Index
+    """With `ok`: the index up to which the follower's disk matches the leader's log. Otherwise: an index where it may match.
+
+    A rejection with index 0 only means that the request's term is outdated.
+    """
     sent: Seconds
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A piece of the snapshot that ends with entry `index` of `index_term`. `size`: bytes of the whole snapshot."""
+    """A piece of the leader's snapshot, for a follower that lacks entries which the leader's log no longer has."""
 
     term: Term
     index: Index
+    """The index of the last entry in the snapshot. `index_term` is the term of that entry."""
     index_term: Term
     size: Size
+    """The size of the whole snapshot in bytes."""
     offset: Size
     data: bytes
     sent: Seconds
 
 
 class InstallSnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The follower has the first `offset` bytes of that snapshot."""
+    """A follower's report that it has the first `offset` bytes of the snapshot that ends at entry `index`."""
 
     term: Term
     index: Index
@@ -87,17 +91,19 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """`pre`: a pre-vote (§9.6). `transfer`: requested by the leader, so stickiness does not apply (§3.10)."""
+    """A candidate's request for a vote in `term`. `last` and `last_term` describe the last entry of its log."""
 
     term: Term
     last: Index
     last_term: Term
     pre: bool = False
+    """Whether this is a pre-vote (§9.6), which only asks whether the receiver would vote, and changes no term."""
     transfer: bool = False
+    """Whether the leader has asked for this election (§3.10). The receiver then votes although it has a leader."""
 
 
 class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """`term` is the requested one if `granted`, else the voter's own."""
+    """The answer to `RequestVote`. `term` is the requested term if the vote is `granted`, else the voter's own term."""
 
     term: Term
     granted: bool
@@ -111,14 +117,15 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class ForwardProposal(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """A command for the leader to append. `request`: the sender's number for it."""
+    """A command that a follower asks the leader to append to the log."""
 
     request: int
+    """The sender's number for this request, which the reply repeats."""
     command: Annotated[bytes, msgspec.Meta(max_length=MAX_COMMAND_BYTES)]
 
 
 class ForwardProposalReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """The command was appended at `index` in `term`, or rejected with `index` 0 and `error`."""
+    """The leader's answer to `ForwardProposal`: the command's `index` and `term` in the log, or index 0 and an `error`."""
 
     request: int
     index: Index = 0
@@ -133,7 +140,7 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """`index` is 0 if the sender is not sure that it is the leader."""
+    """The answer to `ReadIndexRequest`: the commit index, or 0 if the sender is not sure that it is the leader."""
 
     request: int
     index: Index = 0
@@ -158,6 +165,7 @@ _decoder = msgspec.msgpack.Decoder(list[Message])
 
 
 def encode(messages: Sequence[Message]) -> bytes:
+    """Return the messages as the content of one frame: a list in MessagePack."""
     return _encoder.encode(messages)
 
 

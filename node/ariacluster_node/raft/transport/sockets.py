@@ -1,4 +1,4 @@
-"""TCP sockets with mutual TLS for the connections, on an asyncio loop."""
+"""Carry the Raft connections over TCP sockets with mutual TLS, on an asyncio loop."""
 
 import asyncio
 import contextlib
@@ -14,10 +14,10 @@ from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
-from ariacluster_node.raft.transport.connection import NOT_A_MEMBER, UNKNOWN_TO_PEER, Stream, StreamHandler
+from ariacluster_node.raft.transport.connection import NOT_A_MEMBER, UNKNOWN_TO_PEER, Stream, StreamHandler, Wire
 
 DIAL_TIMEOUT_S = 3.0
-"""For all addresses of a name together."""
+"""Seconds allowed for connecting to a node. If its name has several IP addresses, they share this time."""
 
 USER_TIMEOUT_MS = 5000
 """The kernel closes a connection whose data stays unacknowledged for this long (RFC 5482)."""
@@ -29,18 +29,23 @@ RECORD_BYTES = 16 * 1024
 """Largest TLS record (RFC 8446, 5.1). A smaller read could leave data in OpenSSL, where the loop doesn't see it."""
 
 RECORDS_PER_READ = 16
-"""A full batch of entries. After that, the other connections get their turn."""
+"""Limit for the TLS records that are read from one connection before the others are served. It fits a batch of entries."""
 
 log = structlog.get_logger()
 
 
 class Acceptor(Protocol):
-    def accepted(self, stream: Stream, host: str) -> StreamHandler: ...
-    def reset_backoff(self) -> None: ...
+    """The pool of connections, as far as `Sockets` needs it."""
+
+    def accepted(self, stream: Stream, host: str) -> StreamHandler:
+        """Take an incoming stream from the IP address `host`, and return the handler for its events."""
+
+    def reset_backoff(self) -> None:
+        """Dial the missing nodes again at once, because the member list has changed."""
 
 
-class Sockets:
-    """Implement `Wire` on one loop. Call `attach`, `start`, `dial` and finally `close`.
+class Sockets(Wire):
+    """Dials and accepts TLS connections on one event loop. Call `attach`, `start`, `dial` and finally `close`.
 
     An exception in a handler or `on_work` closes that connection and goes to the loop's exception handler.
     """
@@ -52,8 +57,13 @@ class Sockets:
         admission: Admission | None = None,
         peers: PeerAddresses | None = None,
     ) -> None:
-        """`on_work` is called after each event of a connection. `admission`: addresses that may connect. `peers`: those that
-        may be dialed."""
+        """Start without sockets.
+
+        Args:
+            on_work: Called after each event of a connection.
+            admission: Decides which IP addresses may connect.
+            peers: Decides which addresses may be dialed.
+        """
         self._peers = peers or PeerAddresses()
         self.on_work = on_work
         self._tls = tls
@@ -67,6 +77,10 @@ class Sockets:
         self._is_closed = False
 
     def attach(self, links: Acceptor) -> None:
+        """Set the pool that gets the incoming connections.
+
+        It can't be an argument of the constructor, because the pool needs this object for its own construction.
+        """
         self._acceptor = links
 
     async def start(self, sock: socket.socket | None) -> None:
@@ -83,7 +97,7 @@ class Sockets:
             self._begin(self._connect(address, handler))
 
     async def close(self) -> None:
-        """Abort everything; no socket is open and nothing runs any more when it returns."""
+        """Close all sockets at once, and wait until no task of this object runs any more."""
         self._is_closed = True
         self._watching.close()
         if self._listening is not None:
@@ -98,16 +112,17 @@ class Sockets:
             self._listening = None
         for connection in list(self._open):
             connection.close()
-        await asyncio.sleep(0)  # for the handlers' `lost`
+        await asyncio.sleep(0)  # Let the calls of the handlers' `lost` run, which closing has scheduled.
 
     # Following the member list.
 
     def _on_members_changed(self) -> None:
-        """Runs in any thread, possibly just after the loop has been closed."""
+        """Schedule `_apply_members` on the loop. This is called in any thread, possibly just after the loop was closed."""
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._apply_members)
 
     def _apply_members(self) -> None:
+        """Close the connections of removed members, and dial the missing members again at once."""
         for connection in list(self._open):
             if connection.peer != self._tls.member_of(connection.certificate):
                 connection.close()
@@ -117,7 +132,7 @@ class Sockets:
     # Accepting.
 
     async def _accept(self, listening: socket.socket) -> None:
-        # asyncio's server would log an error every second while there are too many open files.
+        # This loop replaces asyncio's server, which would log an error every second while there are too many open files.
         has_warned = False
         while not self._is_closed:
             try:
@@ -134,7 +149,7 @@ class Sockets:
                 sock.close()
                 return
             self._admit(sock, _host(peer))
-            await asyncio.sleep(0)  # `sock_accept` never yields during a flood of connections
+            await asyncio.sleep(0)  # Let other work run: during a flood of connections, `sock_accept` never yields.
 
     def _admit(self, sock: socket.socket, host: str) -> None:
         with sock:
@@ -329,6 +344,7 @@ def _describe_refusal(error: OSError) -> str | None:
 
 
 def _tune(sock: socket.socket) -> None:
+    """Turn off Nagle's algorithm, and let the kernel notice a dead peer within seconds."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
