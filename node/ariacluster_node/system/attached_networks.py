@@ -15,26 +15,31 @@ _INTERFACES = Path("/sys/class/net")
 _CONTAINER_MARKS = (Path("/.dockerenv"), Path("/run/.containerenv"), Path("/run/systemd/container"))
 
 _DISCARD_PORT = 9
-"""RFC 863."""
+"""The port of the discard service (RFC 863), which is a harmless target for probes."""
 
 Address = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 
 class AttachedNetwork(NamedTuple):
-    """The network of a Wi-Fi or Ethernet interface, and this machine's `addresses` in it.
-
-    `name` has the subnets and the router's MAC address, because many networks use the same subnet. `is_distinct`: other
-    networks have another name. That is not so while the interface waits for its address or for the router's answer.
-    """
+    """The network that a Wi-Fi or Ethernet interface of this machine is attached to."""
 
     name: str
+    """Identifies the network by its subnets and its router's MAC address, because many networks use the same subnet."""
     is_distinct: bool
+    """Whether `name` is complete enough to tell this network from others.
+
+    It is not while the interface waits for its address or for the router's answer.
+    """
     addresses: tuple[Address, ...]
+    """This machine's addresses in the network."""
     has_router: bool
 
 
 def attached_networks() -> list[AttachedNetwork]:
-    """Return the networks that have a router, or else all of them. Tunnels and bridges for containers don't count."""
+    """Return this machine's networks that have a router, or all its networks if none has one.
+
+    Tunnels and bridges for containers don't count.
+    """
     routers, interfaces = _routers(), psutil.net_if_addrs()
     linked = [name for name, link in psutil.net_if_stats().items() if link.isup and "broadcast" in link.flags]
     names = [name for name in linked if name in routers] or [name for name in linked if not _is_bridged(name)]
@@ -51,16 +56,26 @@ def attached_networks() -> list[AttachedNetwork]:
 
 
 def describe(addresses: tuple[Address, ...], router: str | None) -> AttachedNetwork:
-    """Name a network. `router`: its MAC address; empty if that is unknown, and None without a router."""
+    """Describe the network in which this machine has these addresses.
+
+    `router` is the router's MAC address. It is empty if that is not known yet, and None if there is no router.
+    """
     assigned = [address for address in addresses if not address.is_link_local]
-    # Many providers change the IPv6 prefix every day.
-    subnets = {str(address.network) for address in [one for one in assigned if one.version == 4] or assigned}
-    name = " ".join([*sorted(subnets), *(() if router is None else ("via", router))])
-    return AttachedNetwork(name, bool(subnets) and router != "", addresses, router is not None)
+    # Prefer IPv4 for the name, because many providers change the IPv6 prefix every day.
+    ipv4 = [address for address in assigned if address.version == 4]
+    subnets = {str(address.network) for address in ipv4 or assigned}
+    words = sorted(subnets)
+    if router is not None:
+        words += ["via", router]
+    is_distinct = bool(subnets) and router != ""
+    return AttachedNetwork(" ".join(words), is_distinct, addresses, has_router=router is not None)
 
 
 def network_of(host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwork | None:
-    """Return the network that has the other machine at this IP address; None if a router or a tunnel leads to it."""
+    """Return the network through which the machine at the IP address `host` is reached directly.
+
+    Returns None if a router or a tunnel leads to it, or if the address is this machine's own.
+    """
     with contextlib.suppress(OSError, ValueError):
         family, kind, _, _, target = socket.getaddrinfo(
             host, _DISCARD_PORT, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST
@@ -88,7 +103,10 @@ def _is_bridged(interface: str) -> bool:
 
 
 def _routers() -> dict[str, str]:
-    """Return the router of each interface's widest route: a VPN may replace the default route by one to its server."""
+    """Return the IPv4 address of each interface's router, by the name of the interface.
+
+    The router of the widest route is taken, because a VPN may replace the default route by a route to its server.
+    """
     routes = sorted((int(row[7], 16).bit_count(), row[0], int(row[2], 16)) for row in _rows(_ROUTES))
     return {name: socket.inet_ntoa(router.to_bytes(4, sys.byteorder)) for _, name, router in reversed(routes) if router}
 

@@ -21,8 +21,11 @@ def names_in(pem: bytes) -> list[str]:
 
 
 def host_for_links(names: Sequence[str], preferred: Sequence[str]) -> str | None:
-    """Return the first of `preferred` that a certificate with `names` is valid for, or else its own first name that other
-    machines can use."""
+    """Return the host name to use in HTTPS links to this node, whose certificate is valid for `names`.
+
+    That is the first of `preferred` that the certificate covers, or else the certificate's first name that other machines can
+    use. None if there is no such name.
+    """
     valid = [host for host in map(str.lower, preferred) if host in names or f"*.{host.partition('.')[2]}" in names]
     valid += [name for name in names if "*" not in name and name not in LOOPBACK_NAMES]
     return valid[0] if valid else None

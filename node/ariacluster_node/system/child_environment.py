@@ -15,7 +15,8 @@ KEPT_PREFIXES = ("LC_", "PYTHON", "LD_", "DYLD_", "SSL_CERT_", "OPENSSL_", "GNUT
 
 
 def child_environment() -> dict[str, str]:
-    """Return the variables for language, time, libraries, certificates and proxies, and an empty home folder."""
+    """Return the environment for a child process: no home folder, and only harmless variables such as language and proxies."""
     kept = {name: value for name, value in os.environ.items() if name.upper() in KEPT or name.startswith(KEPT_PREFIXES)}
-    # Without `HOME`, programs look the folder up. Python must still find the packages that are installed there.
+    # `HOME` must be set, because programs would otherwise look the folder up. `PYTHONUSERBASE` lets Python still find the
+    # packages that are installed in the real home folder.
     return kept | {"HOME": os.devnull, "PYTHONUSERBASE": site.getuserbase()}

@@ -5,7 +5,7 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """The only source of time."""
+    """The source of time for the node's services, which tests can replace."""
 
     def now(self) -> int:
         """Return milliseconds since the epoch, UTC. May jump."""
@@ -21,11 +21,12 @@ class MachineClock(Clock, Protocol):
         """Return milliseconds since an arbitrary moment, including the time in suspension. Never jumps."""
 
 
-_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # on macOS, the latter counts suspension
+# macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC counts the time in suspension, too.
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
-class SystemClock:
-    """Implement `MachineClock`."""
+class SystemClock(MachineClock):
+    """The real clocks of the operating system."""
 
     def now(self) -> int:
         return time.time_ns() // 1_000_000

@@ -13,22 +13,28 @@ from ariacluster.timing import loop_time
 T = TypeVar("T")
 
 TURN_S = 0.002
-"""Seconds of a long loop before the event loop continues with other work."""
+"""Seconds for which a loop over `in_turns` may run before it yields to the event loop."""
 
 thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = ContextVar(
     "thread_slot", default=nullcontext
 )
-"""Waits until the client of the current request may use a thread. The node's own work doesn't wait."""
+"""Returns a context manager that waits until the client of the current request may use a worker thread.
+
+This limits the threads of each client. Outside a request, the default doesn't wait.
+"""
 
 
 def until_next(period: float) -> float:
-    """Return the seconds until the next multiple of `period`. Periodic loops that wait for it run together, which matters
-    because an idle node spends more CPU time on waking up than on their work."""
+    """Return the seconds until the event loop's time is the next multiple of `period`.
+
+    Periodic loops that sleep this long wake up together. That matters because an idle node spends more CPU time on waking up
+    than on their work.
+    """
     return period - loop_time() % period
 
 
 class Throttle:
-    """Limit the speed of all its users together. `limit` returns bytes per second, 0 for no limit."""
+    """Limits the combined speed of several transfers. `limit` returns bytes per second, or 0 for no limit."""
 
     def __init__(self, limit: Callable[[], int]) -> None:
         self._limit = limit
@@ -36,12 +42,14 @@ class Throttle:
 
     @property
     def is_active(self) -> bool:
+        """Whether a speed limit is set right now."""
         return self._limit() > 0
 
     async def take(self, wanted: int, max_wait: float = math.inf) -> int:
-        """Wait for a turn, and return how many of the `wanted` bytes may pass: at most those of a quarter of a second.
+        """Wait until the speed limit allows more data, and return how many of the `wanted` bytes may be transferred now.
 
-        If the turn is more than `max_wait` seconds away, they pass after that time, beyond the limit.
+        One call grants at most the bytes of a quarter of a second. If the wait would exceed `max_wait` seconds, the bytes are
+        granted after that time, beyond the limit.
         """
         if (limit := self._limit()) <= 0:
             return wanted
@@ -54,7 +62,7 @@ class Throttle:
 
 
 class WakeEvent:
-    """Wakes a loop. Calls before the loop continues count as one."""
+    """Wakes a background loop that sleeps in `wait`. Call the object to wake it; several calls in a row count as one."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -63,8 +71,11 @@ class WakeEvent:
         self._event.set()
 
     async def wait(self, at_most: float, *, at_least: float = 0.0) -> None:
-        """Return after a call, or after `at_most` seconds. Wait `at_least` seconds, so that a busy loop handles several
-        calls together. An idle one reacts at once."""
+        """Sleep until this object is called, but no longer than `at_most` seconds.
+
+        It sleeps for `at_least` seconds in any case, so that a busy loop handles several calls together. A call that comes
+        later than that ends the sleep at once.
+        """
         loop = asyncio.get_running_loop()
         earliest = loop.time() + at_least
         timer = loop.call_later(at_most, self._event.set)
@@ -78,7 +89,7 @@ class WakeEvent:
 
 
 async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, and let other work run whenever the caller has worked on them for `TURN_S`."""
+    """Yield the items, and let other tasks of the event loop run whenever the caller has worked on them for `TURN_S`."""
     turn_ends = 0.0
     for item in items:
         if time.perf_counter() > turn_ends:
@@ -99,7 +110,7 @@ async def race(*coroutines: Coroutine[Any, Any, None]) -> None:
 
 @asynccontextmanager
 async def holding_thread_slot() -> AsyncIterator[None]:
-    """Wait for the client's `thread_slot`, and keep it for all work in the block."""
+    """Wait until the current request's client may use a thread (`thread_slot`), and keep that right for the whole block."""
     async with thread_slot.get()():
         token = thread_slot.set(nullcontext)
         try:
@@ -109,14 +120,20 @@ async def holding_thread_slot() -> AsyncIterator[None]:
 
 
 async def finish_in_thread(work: Callable[..., T], *arguments: object, in_slot: bool = True) -> T:
-    """Like `asyncio.to_thread`, but in the client's `thread_slot`. If cancelled, wait for the end of the work: a thread can't
-    be stopped, so a client could otherwise get around its limits by hanging up."""
+    """Run `work` in a thread like `asyncio.to_thread`, but wait for its end even if the caller is cancelled.
+
+    With `in_slot`, the work counts towards the client's limit of threads (`thread_slot`). A thread can't be stopped, so
+    without the wait a client could get around that limit by hanging up.
+    """
     async with holding_thread_slot() if in_slot else nullcontext():
         return await finish(asyncio.to_thread(work, *arguments))
 
 
 async def finish(work: Awaitable[T]) -> T:
-    """Return the result of the work. If cancelled, wait for its end first; a second cancellation stops it."""
+    """Await `work` and return its result. If the caller is cancelled, let the work end before passing that on.
+
+    A second cancellation stops the work.
+    """
     future = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(future)
@@ -124,7 +141,7 @@ async def finish(work: Awaitable[T]) -> T:
         await asyncio.gather(future, return_exceptions=True)
         raise
     finally:
-        del future  # its error refers to this frame, and the cycle would keep the arguments in memory
+        del future  # The future's error refers to this frame, and that cycle would keep the arguments in memory.
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

@@ -1,7 +1,7 @@
-"""The reserve: files in the data folder that hold some space for the day when another program fills the disk.
+"""Keep a reserve of disk space: files in the data folder that are deleted when another program fills the disk.
 
-A write that the node can't do without deletes one piece and tries again. Each piece is a file of its own, so it also frees
-an inode, and a program that takes all free space gets only the rest of that piece.
+A write that the node can't do without deletes one piece of the reserve and tries again. Each piece is a file of its own, so
+it also frees an inode, and a program that takes all free space gets only the rest of that piece.
 """
 
 import asyncio
@@ -26,19 +26,28 @@ FOLDER = "reserve"
 PIECES, PIECE_BYTES = 32, 128 * 1024
 
 PIECES_FOR_START = 8
-"""A running node leaves these, so that it can be started again."""
+"""The pieces of the reserve that a running node never uses, so that it can be started again on a full disk."""
 
 PIECES_FOR_LOG = 16
-"""The index of the files leaves these, because it can be rebuilt."""
+"""The pieces of the reserve that the index of the files leaves for the Raft log. Unlike the log, it can be rebuilt."""
 
 PIECES_FOR_CLEANUP = 24
-"""With only these left, the node takes no new tasks. They are for the changes that make room, such as `rm --data`."""
+"""With only this many pieces of the reserve left, the node takes no new tasks.
 
-REFILL_INTERVAL_S, IDLE_INTERVAL_S = 1.0, 5.0
-"""Seconds between two checks while pieces are missing, and while they are not."""
+The rest is for the changes that make room, such as `rm --data`.
+"""
+
+REFILL_INTERVAL_S = 1.0
+"""Seconds between attempts to refill the reserve, or to repeat a write, while the disk is full."""
+
+IDLE_INTERVAL_S = 5.0
+"""Seconds between checks of the reserve while it is complete."""
 
 _SQLITE_CODES = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
-"""SQLite reports an exceeded quota as an I/O error, and a lack of inodes as a file that it can't open."""
+"""The SQLite errors that may mean a full disk.
+
+SQLite reports an exceeded quota as an I/O error, and a lack of inodes as a file that it can't open.
+"""
 
 
 def is_disk_full(error: BaseException | None) -> bool:
@@ -49,7 +58,7 @@ def is_disk_full(error: BaseException | None) -> bool:
 
 
 def release(data_folder: Path, keep: int = PIECES_FOR_START) -> bool:
-    """Delete one piece, unless only `keep` are left. Return whether that has made room."""
+    """Delete one piece of the reserve, unless only `keep` pieces are left. Return whether a piece was deleted."""
     for number in reversed(range(keep, PIECES)):
         with suppress(OSError):
             (data_folder / FOLDER / str(number)).unlink()
@@ -58,7 +67,10 @@ def release(data_folder: Path, keep: int = PIECES_FOR_START) -> bool:
 
 
 def with_reserve(data_folder: Path, write: Callable[[], T], keep: int = PIECES_FOR_START) -> T:
-    """Call `write`, and repeat it with one piece less while the disk is full. Raises its last error."""
+    """Call `write`. While it fails because the disk is full, delete a piece of the reserve and call it again.
+
+    Raises the last error if only `keep` pieces are left.
+    """
     while True:
         try:
             return write()
@@ -83,11 +95,11 @@ async def wait_for_room(step: Callable[[], Awaitable[T]]) -> T:
 
 
 def refill(data_folder: Path) -> int:
-    """Write the missing pieces as far as they fit, and return how many there are."""
+    """Write the missing pieces of the reserve as far as they fit, and return how many pieces there are now."""
     folder = data_folder / FOLDER
     if (folder / str(PIECES - 1)).exists():
         return PIECES
-    # A file system that compresses would need no space for zeros.
+    # Use random bytes, because a file system that compresses would need no space for zeros.
     content = os.urandom(PIECE_BYTES)
     for number in range(PIECES):
         piece = folder / str(number)
@@ -109,24 +121,25 @@ class ReserveKeeper:
     def __init__(self, data_folder: Path) -> None:
         self.data_folder = data_folder
         self.problem = ""
-        """A message if the disk is full, and only `PIECES_FOR_CLEANUP` or fewer are left."""
+        """The message that the data folder's disk is full, while at most `PIECES_FOR_CLEANUP` pieces are left; else empty."""
         self._pieces: int | None = None
-        """None until the first `check`, with which a node begins to keep a reserve."""
+        """The number of pieces at the last `check`. None before the first, with which a node begins to keep a reserve."""
 
     async def check(self) -> None:
+        """Refill the reserve as far as possible, and update `problem`."""
         self._pieces = await asyncio.to_thread(refill, self.data_folder)
         is_low = self._pieces <= PIECES_FOR_CLEANUP
         self.problem = message("health.data_full", folder=str(self.data_folder)) if is_low else ""
 
     async def check_room_for_tasks(self) -> None:
-        """Raise `Unavailable` if the rest of the reserve is needed for other changes."""
+        """Raise `Unavailable` if the disk is so full that the rest of the reserve is needed for changes that make room."""
         if self._pieces is not None:
             await self.check()
         if self.problem:
             raise Unavailable(self.problem)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Check and refill the reserve regularly, until cancelled."""
         while True:
             await asyncio.sleep(IDLE_INTERVAL_S if self._pieces == PIECES else REFILL_INTERVAL_S)
             await self.check()

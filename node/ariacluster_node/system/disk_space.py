@@ -1,4 +1,4 @@
-"""The free space of a disk. Some file systems can be written, but don't tell it."""
+"""Read the free space of a disk. Some file systems don't report it, although they can be written."""
 
 import os
 from pathlib import Path
@@ -8,6 +8,8 @@ from ariacluster.domain.member import UNKNOWN_FREE
 
 
 class DiskSpace(NamedTuple):
+    """The free and the total space of a disk. The defaults stand for a disk that doesn't report them."""
+
     free: int = UNKNOWN_FREE
     """Bytes that this user may still write. Don't show them unless `total` is known."""
     total: int = 0
@@ -15,9 +17,9 @@ class DiskSpace(NamedTuple):
 
 
 def disk_space(folder: Path) -> DiskSpace:
-    """Return the space on the disk of `folder`, or of its nearest parent if it is missing. Blocking.
+    """Return the space on the disk of `folder`, or of its nearest parent if it is missing. This blocks.
 
-    It is unknown if `statvfs` fails, as on some SMB shares, or reports no blocks, which is the default of FUSE.
+    The space is unknown if `statvfs` fails, as on some SMB shares, or reports no blocks, which is the default of FUSE.
     """
     for path in (folder, *folder.parents):
         try:

@@ -23,11 +23,13 @@ log = structlog.get_logger()
 OPEN_FILES = 16_384
 """Open files and sockets that a node may need for connections, downloads and the Raft log."""
 
-FIRST_RESTART_S, MAX_RESTART_S = 0.5, 30.0
-"""Seconds until a service that has failed runs again. The pause doubles each time."""
+FIRST_RESTART_S = 0.5
+"""Seconds until a service that has failed runs again. The pause doubles with each failure, up to `MAX_RESTART_S`."""
+
+MAX_RESTART_S = 30.0
 
 HANG_S = 60
-"""Seconds after which an event loop that doesn't turn ends the node. A machine that swaps needs many."""
+"""Seconds for which the event loop may be blocked before the node exits. It is long, because a machine may be swapping."""
 
 WATCHDOG_INTERVAL_S = 2
 
@@ -45,23 +47,27 @@ def raise_file_limit() -> None:
 
 
 def share_one_heap() -> None:
-    """Let all threads allocate from one heap. Otherwise glibc gives each its own, and each keeps megabytes of file blocks
-    that were freed long ago. Call it before threads start."""
+    """Let all threads allocate from one heap. Call this before any thread starts.
+
+    Otherwise glibc gives each thread its own heap, and each keeps megabytes of file blocks that were freed long ago.
+    """
     m_arena_max = -8  # mallopt(3)
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(m_arena_max, 1)
 
 
 def release_startup_memory() -> None:
-    """Return the memory that only the start has needed to the system."""
+    """Give the memory that was needed only during start-up back to the operating system."""
     gc.collect()
-    gc.freeze()  # the remaining objects stay, and collections that visit them all block the event loop
+    gc.freeze()  # The remaining objects live forever. Collections that visit them all would block the event loop.
     _trim_heap()
 
 
 async def release_free_memory() -> None:
-    """Return free memory to the system now and then. glibc only returns the end of its heap by itself, so a node would stay
-    as large as it was in its busiest moment."""
+    """Give free memory back to the operating system regularly, until cancelled.
+
+    By itself, glibc only returns the end of its heap, so a node would stay as large as it was in its busiest moment.
+    """
     while True:
         await asyncio.sleep(TRIM_INTERVAL_S)
         await asyncio.to_thread(_trim_heap)
@@ -132,7 +138,8 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
     while True:
         began, run = loop_time(), asyncio.create_task(service())
         try:
-            # In a task of its own: before Python 3.13, a `TaskGroup` drops a cancellation that arrives with an error.
+            # The service runs in a task of its own, because before Python 3.13, a `TaskGroup` inside it would drop a
+            # cancellation that arrives together with an error.
             await asyncio.wait({run})
         finally:
             run.cancel()
@@ -150,9 +157,9 @@ async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
 async def exit_if_loop_hangs() -> None:
     """Until cancelled, end the process with a traceback if the event loop hangs for `HANG_S`.
 
-    `faulthandler.dump_traceback_later` would also count the time in which the process was stopped, and end a healthy node.
-    So a thread counts its own rounds. Code that holds the GIL, such as `re`, stops that thread too: then a timer of the
-    process's CPU time expires.
+    `faulthandler.dump_traceback_later` would also count the time in which the process was stopped, and end a healthy node. So
+    a watchdog thread counts how often it finds the loop unresponsive. Code that holds the GIL, such as `re`, stops that
+    thread too. In that case, a timer of the process's CPU time expires.
     """
     loop, answered, ended = asyncio.get_running_loop(), threading.Event(), threading.Event()
 
@@ -171,7 +178,8 @@ async def exit_if_loop_hangs() -> None:
             loop.call_soon_threadsafe(answered.set)
 
     signal.signal(signal.SIGVTALRM, signal.SIG_DFL)
-    faulthandler.register(signal.SIGVTALRM, 2, chain=True)  # the default action follows, and ends the process
+    # With `chain`, the signal's default action follows the traceback, and ends the process.
+    faulthandler.register(signal.SIGVTALRM, 2, chain=True)
     signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
     thread = threading.Thread(target=watch, name="watchdog", daemon=True)
     thread.start()

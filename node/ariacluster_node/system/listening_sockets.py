@@ -23,11 +23,13 @@ class PortInUse(StartFailed):
 
 
 def listen(bind: str, port: int, purpose: str, flags: str = "--port or --peer-port") -> socket.socket:
-    """Return a listening, non-blocking socket. Raise `PortInUse`, or `StartFailed` for any other reason. `purpose` names the
-    socket in the message, and `flags` the way to choose another port.
+    """Return a non-blocking socket that listens on `bind` and `port`.
 
-    `::` listens on all IPv6 and IPv4 addresses, or on all IPv4 ones if the system has no IPv6. The address of an IPv4 peer
-    reads `::ffff:192.0.2.1` then.
+    Raises `PortInUse`, or `StartFailed` for any other reason. In the error message, `purpose` names the socket, and `flags`
+    names the options that choose another port.
+
+    `::` listens on all IPv6 and IPv4 addresses, or on all IPv4 ones if the system has no IPv6. With IPv6, the address of an
+    IPv4 peer reads `::ffff:192.0.2.1`.
     """
     any_address = bind == "::"
     try:
@@ -55,7 +57,7 @@ def local_host(bind: str) -> str:
 
 
 def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:
-    """Return the first port that is free together with the `count` - 1 ports after it, or the first one if all are in use."""
+    """Return the first candidate that starts a run of `count` free ports. If there is none, return the first candidate."""
     for port in candidates:
         with contextlib.suppress(PortInUse):
             for number in range(port, port + count):
@@ -65,7 +67,7 @@ def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> 
 
 
 def choose_ports(settings: Settings) -> Settings:
-    """Replace the automatic ports of the API and Raft by free ones."""
+    """Return the settings with a free port for the API, if the user has chosen none."""
     if not settings.port:
         # Raft uses the port after the API's.
         ports = range(DEFAULT_PORT, DEFAULT_PORT + 100, 10)
@@ -81,9 +83,12 @@ def listen_for_https(settings: Settings) -> socket.socket:
 
 
 def listen_for_web_app(settings: Settings) -> socket.socket | None:
-    """Listen on the chosen port of the web app, or on the first free default port. Return None if that fails: the node can
-    download without it."""
-    for port in [settings.ui_port] if settings.ui_port else range(DEFAULT_UI_PORT, DEFAULT_UI_PORT + 10):
+    """Listen on the chosen port of the web app, or on the first free default port.
+
+    Returns None after a warning if that fails, because the node can download without the web app.
+    """
+    ports = [settings.ui_port] if settings.ui_port else range(DEFAULT_UI_PORT, DEFAULT_UI_PORT + 10)
+    for port in ports:
         with contextlib.suppress(StartFailed):
             return listen(settings.bind, port, "web app")
     log.warning(

@@ -26,8 +26,11 @@ _INHIBIT = ("sleep", "Aria Cluster", "Tells the other nodes that it goes to slee
 
 
 async def watch_sleep(before_sleep: Callable[[], Awaitable[None]], after_sleep: Callable[[], None]) -> None:
-    """Until cancelled, hold each suspend back until `before_sleep` has returned, or for as long as logind allows. Call
-    `after_sleep` when the machine is awake again, also if the suspend has failed. Return if there is no logind."""
+    """Call `before_sleep` before each suspend of the machine and `after_sleep` after it, until cancelled.
+
+    The suspend is held back until `before_sleep` has returned, or for as long as logind allows. `after_sleep` is also called
+    if the suspend has failed. Returns at once if there is no logind.
+    """
     has_logind = False
     while True:
         try:
@@ -53,7 +56,10 @@ async def watch_sleep(before_sleep: Callable[[], Awaitable[None]], after_sleep: 
 
 
 class _Logind:
-    """Uses jeepney's blocking connection, because the one for asyncio can't receive the lock, which is a file descriptor."""
+    """A D-Bus connection to systemd-logind, which announces suspends and lets this process delay them.
+
+    It uses jeepney's blocking connection, because the one for asyncio can't receive the lock, which is a file descriptor.
+    """
 
     def __init__(self, cleanup: contextlib.ExitStack) -> None:
         self._cleanup = cleanup
@@ -84,7 +90,7 @@ class _Logind:
             except TimeoutError:
                 await self._readable()
                 continue
-            # The bus checks the sender of broadcasts only. Any user can address a signal to this connection.
+            # Accept only broadcasts, because the bus checks their sender. Any user can send a signal directly to us.
             if HeaderFields.destination not in signal.header.fields and signal.body == (sleeps,):
                 return
 

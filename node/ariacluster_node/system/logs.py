@@ -24,10 +24,11 @@ QUIET = ("aiohttp.access", "zeroconf", "asyncio", "pysyncobj")
 HIDDEN = "***"
 
 _LOGIN = re.compile(r"(://)[^/\s@\"'\\]+(?=@)")
+"""Matches the user name and password in a URL."""
 _HEADER = re.compile(
     r"(\b(?:proxy-)?(?:authorization|cookie|set-cookie)\b[\"']?\s*[:=]\s*[\"']?)[^\"'\\\r\n]+", re.IGNORECASE
 )
-"""Secrets that a message of a server, a library or aria2 may contain: logins in URLs, and headers."""
+"""Matches an HTTP header with credentials, which a message of a server, a library or aria2 may contain."""
 
 _fields: dict[str, str] = {}
 
@@ -45,7 +46,10 @@ def name_nodes(name_of: Callable[[str], str]) -> None:
 
 
 def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
-    """Set up logging. Call this once, before anything is logged. `terminal`: short lines for people."""
+    """Set up logging. Call this once, before anything is logged.
+
+    `form` is `text` for key=value pairs, `json` for one object per line, or `terminal` for short lines that people read.
+    """
     _fields.clear()
     _node_names.clear()
     add_fields: list[Processor] = [
@@ -80,7 +84,10 @@ def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
 
 
 def _omit_network_traceback(record: logging.LogRecord) -> bool:
-    """Keep a failed send from looking like a crash. It is normal for a machine that wakes up before its network does."""
+    """Remove the traceback of a network error from zeroconf's log record, so that it doesn't look like a crash.
+
+    A failed send is normal for a machine that wakes up before its network does.
+    """
     if record.exc_info and isinstance(record.exc_info[1], OSError):
         record.exc_info = None
     return True
@@ -96,7 +103,7 @@ def _renderers(form: Literal["text", "json", "terminal"]) -> list[Processor]:
 
 
 class _StderrLogger:
-    """Write lines to standard error. A third of the cost of the `logging` module."""
+    """Writes log lines to standard error, at a third of the cost of the `logging` module."""
 
     def __init__(self, *_name: str) -> None:
         self._stream = sys.stderr
@@ -133,7 +140,7 @@ def _add_node_names(_logger: WrappedLogger, _method: str, event: EventDict) -> E
 
 
 def _spell_out_reason(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    """Log a reason as a sentence, also if it has come as the code of a message."""
+    """Turn the `reason` of a log event into a sentence if it is the code of a message."""
     if isinstance(reason := event.get("reason"), str):
         event["reason"] = to_text(reason)
     return event

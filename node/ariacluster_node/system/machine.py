@@ -19,12 +19,15 @@ from ariacluster_node.system.disk_space import disk_space
 
 
 class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
-    """The load of this machine. The disk's numbers are those of `DiskSpace`; `cpu` and `memory` in percent."""
+    """The current load of this machine, and the space on the disk of its download folder."""
 
     disk_free: int
     disk_total: int
+    """The size of the disk in bytes. If it is 0, the disk doesn't report its space, and `disk_free` is a placeholder."""
     cpu: float
+    """The use of all CPUs, in percent."""
     memory: float
+    """The use of the memory, in percent."""
 
 
 class Machine(Protocol):
@@ -44,15 +47,19 @@ _INTERFACES = Path("/sys/class/net")
 _POWER_SUPPLIES = Path("/sys/class/power_supply")
 
 MIN_SLEEP_MS = 2000
-"""Time in suspension from which a machine counts as one that sleeps. Less may be a virtual machine that was migrated."""
+"""A machine counts as one that sleeps once it has been suspended for this many ms since it was booted.
+
+A shorter gap may come from the migration of a virtual machine.
+"""
 
 
 class LocalMachine:
-    """Implement `Machine`. If the download `folder` is missing, the disk of its nearest parent is reported."""
+    """Reads the load of the real machine. If the download `folder` is missing, the disk of its nearest parent is reported."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder.absolute()
-        # psutil's own "since the last call" counts per thread, and these calls come from a pool of them.
+        # The total and the idle CPU seconds at the last call. `psutil.cpu_percent` can't be used: it remembers them per
+        # thread, and these calls come from a pool of threads.
         self._cpu_before: tuple[float, float] | None = None
         self._lock = threading.Lock()
 
@@ -106,7 +113,7 @@ def _default_route_address(family: int) -> str | None:
 
 
 def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, str, str]]:
-    """Yield the addresses of interfaces that are up, each as the last item of its sort key."""
+    """Yield `(rank, is_virtual, interface name, address)` for each address of an active interface. The smallest is best."""
     up = {name for name, stats in psutil.net_if_stats().items() if stats.isup}
     for name, addresses in psutil.net_if_addrs().items():
         is_virtual = not (_INTERFACES / name / "device").exists()
@@ -115,7 +122,9 @@ def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, st
                 continue
             ip = ipaddress.ip_address(address.address.partition("%")[0])
             if not ip.is_loopback:
-                rank = 2 * ip.is_link_local + (ip.version == 6)
+                rank = 1 if ip.version == 6 else 0  # IPv4 comes before IPv6, and link-local addresses come last.
+                if ip.is_link_local:
+                    rank += 2
                 yield rank, is_virtual, name, str(address.address)
 
 
@@ -125,7 +134,7 @@ def host_name() -> str:
 
 
 def detect_kind(clock: MachineClock, *, has_battery: bool) -> MachineKind:
-    """Return what this machine has shown itself to be since it was started."""
+    """Return `laptop` if the machine has a battery, `desktop` if it has slept since it was booted, and else `server`."""
     if has_battery:
         return "laptop"
     # Only the boot clock runs during a suspend. It is read first, so that a delay can't look like one.
@@ -152,5 +161,5 @@ def has_system_battery(power_supplies: Path = _POWER_SUPPLIES) -> bool:
 
 
 def booted_at() -> int:
-    """Return when the machine was started, in ms since the epoch. All its nodes get the same time. Blocking."""
+    """Return when the machine was booted, in ms since the epoch. All nodes on one machine get the same time. This blocks."""
     return round(psutil.boot_time()) * 1000

@@ -12,11 +12,14 @@ log = structlog.get_logger()
 
 
 NOTIFICATIONS_PER_TIMEOUT = 2
-"""sd_watchdog_enabled(3) recommends a notification after half of the timeout."""
+"""How often the node notifies systemd's watchdog within one watchdog timeout, as sd_watchdog_enabled(3) recommends."""
 
 
 class SystemdNotifier:
-    """Notify systemd, if it started this process. Child processes don't inherit the socket."""
+    """Sends this process's state to systemd, if systemd has started it.
+
+    It removes systemd's variables from the environment, so that child processes can't send notifications.
+    """
 
     def __init__(self, environment: MutableMapping[str, str] = os.environ) -> None:
         self._socket_path = environment.pop("NOTIFY_SOCKET", "")
@@ -33,6 +36,7 @@ class SystemdNotifier:
         self._notify(f"STATUS={sentence}")
 
     def stopping(self) -> None:
+        """Report that the node has begun to shut down."""
         self._notify("STOPPING=1")
 
     async def run(self) -> None:
