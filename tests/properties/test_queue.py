@@ -90,10 +90,10 @@ def test_removed_tasks_leave_no_trace(tasks: list[Task], data: st.DataObject) ->
                 present[changed.id] = changed
     left = list(present.values())
     assert [place.task_id for place in queue.walk(NOW)] == [task.id for task in ready(left)]
-    assert {requirements: dict(group.heads) for requirements, group in queue.groups.items()} == heads(ready(left))
+    assert {requirements: dict(group.heads) for requirements, group in queue.buckets.items()} == heads(ready(left))
     for task in left:
         queue.discard(task)
-    assert (len(queue), queue.groups, queue.next_due()) == (0, {}, None)
+    assert (len(queue), queue.buckets, queue.next_due()) == (0, {}, None)
 
 
 def heads(tasks: list[Task]) -> dict[Requirements, dict[QueueKey, tuple[str, ...]]]:
@@ -129,7 +129,7 @@ def test_walk_skips_only_what_the_caller_excludes(tasks: list[Task], words: list
                 walk.skip_line()
                 to_come = [t for t in to_come if (requirements_of(t), hosts(t)) != (place.requirements, place.origins)]
             case "give up":
-                walk.skip_group(place.requirements)
+                walk.skip_bucket(place.requirements)
                 to_come = [t for t in to_come if requirements_of(t) != place.requirements]
     assert to_come == []
 
@@ -183,13 +183,13 @@ def test_walk_only_opens_the_lines_that_it_visits(lines: int, groups: int, visit
         tasks.append(Task(id=f"{number}", spec=spec, seq=number, queue_position=number, created_at=0, updated_at=0))
     queue = queue_of(tasks)
     opened: list[Origins] = []
-    for group in queue.groups.values():
+    for group in queue.buckets.values():
         group.lines = Counting(group.lines, opened)
     walk = queue.walk(NOW)
     assert opened == [], "an unused walk only touches the groups"
     places = [place for _, place in zip(range(visits), walk, strict=False)]
     assert len(opened) == len({(place.requirements, place.origins) for place in places})
-    assert len(walk._open) <= len(queue.groups) + 2 * len(places), "no other task is stored"
+    assert len(walk._open) <= len(queue.buckets) + 2 * len(places), "no other task is stored"
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=8), st.data())

@@ -30,8 +30,9 @@ DEFAULT_SETTINGS = ClusterSettings()
 
 
 _CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document", "group"}
+"""The fields that a task spec and its API resource both have, but in different forms."""
 _COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) - _CONVERTED
-"""Task options that the API shows unchanged."""
+"""The fields of a task spec that the API shows unchanged."""
 
 
 def task_resource(
@@ -41,13 +42,16 @@ def task_resource(
     reason: str,
     settings: ClusterSettings = DEFAULT_SETTINGS,
 ) -> TaskResource:
-    """Return a task with the latest progress of its node. `names` maps node ids to names."""
+    """Return a task as the API shows it, with the latest progress that its node has reported.
+
+    `names` maps node ids to names. `reason` is the message that explains the task's current state.
+    """
     done, total, speed = 0, 0, 0
     if task.result is not None:
         done = total = task.result_bytes
     elif progress is not None and progress.attempt == task.attempt:
         done, total, speed = progress.completed, progress.total, progress.speed
-        if task.torrent and task.size:  # aria2 counts whole pieces
+        if task.torrent and task.size:  # aria2 counts whole pieces, which may include parts of unselected files.
             done, total = min(done, task.size), task.size
     total = total or task.size
     live = progress is not None and task.state is TaskState.DOWNLOADING
@@ -66,7 +70,7 @@ def task_resource(
         node_name=names.get(node, node) if node else None,
         aria2_gid=task.id,
         options={key: credential_detection.display_option(key, value) for key, value in task.spec.options.items()},
-        progress=100.0 if task.result is not None else min(100.0, round(100 * done / total, 2)) if total else 0.0,
+        progress=100.0 if task.result is not None else _percent(done, total),
         completed_bytes=done,
         total_bytes=total,
         download_speed=speed if live else 0,
@@ -103,8 +107,12 @@ def task_resource(
     )
 
 
+def _percent(done: int, total: int) -> float:
+    return min(100.0, round(100 * done / total, 2)) if total else 0.0
+
+
 def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
-    """Return the message that files are on this node, which is offline. `reason`: see `offline_reason`."""
+    """Return the error message for files that are on an offline node. `reason` is a result of `offline_reason`."""
     status = f"absence.{reason or 'offline'}"
     if last_seen is None:
         return message("file_error.offline", node=node, status=status)
@@ -117,33 +125,40 @@ def _needs_link(task: Task) -> bool:
 
 
 def can_keep(task: Task) -> bool:
-    """Return whether the task failed because its whole file looks like an error page. A page in place of the rest of a file
-    doesn't count: it would replace the partial data."""
+    """Return whether a user may keep the downloaded file of a task that has failed because the file looks like an error page.
+
+    An error page that came instead of the rest of a file doesn't count, because keeping it would replace the partial data.
+    """
     return (last := final_failure(task)) is not None and last.code == WHOLE_PAGE
 
 
 _HTTPS_URL = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-f:]{2,39}\]):\d{1,5}", re.ASCII)
-"""Another node chooses this URL, and clients link to it."""
+"""The allowed form of a node's HTTPS URL. It is checked because another node chooses the URL, and clients link to it."""
 
 MAX_WAITS_FOR = 10
-"""Enough to see what holds up a drain. Nodes are sent with every event stream."""
+"""The most task ids that the API lists for a draining node.
+
+That is enough to see what holds up the drain, and keeps the nodes small, which are sent with every event stream.
+"""
 
 
 def node_resource(
     view: NodeView, *, settings: ClusterSettings, role: str, used: int, waits_for: list[str], now: datetime
 ) -> NodeResource:
-    """Return a member as shown by the API. `role`: leader, voter or learner. `used`: tasks assigned to it. `waits_for`:
-    ids of the tasks that still need it, if it is draining."""
+    """Return a member as the API shows it.
+
+    `role` is leader, voter or learner. `used` is the number of tasks assigned to the node. For a draining node, `waits_for` has
+    the ids of the tasks that still need it.
+    """
     slots = settings.slots_of(view.member)
     member, report = view.member, view.report
     draining = member.drain_until is not None
-    busy = used >= slots > 0
     return NodeResource(
         id=member.id,
         name=member.name,
         address=member.address,
         port=member.port,
-        status="offline" if not view.online else "draining" if draining else "busy" if busy else "online",
+        status=_node_status(view, is_busy=used >= slots > 0),
         role=role,
         tags=member.tags,
         total_slots=slots,
@@ -178,18 +193,29 @@ def node_resource(
     )
 
 
+def _node_status(view: NodeView, *, is_busy: bool) -> str:
+    if not view.online:
+        return "offline"
+    if view.member.drain_until is not None:
+        return "draining"
+    return "busy" if is_busy else "online"
+
+
 def valid_https_url(member: Member) -> str:
     """Return the URL of a node's API over HTTPS; empty if it has none that is safe to link to."""
     return member.https_url if _HTTPS_URL.fullmatch(member.https_url) else ""
 
 
 def offline_reason(view: NodeView) -> str:
-    """Return `asleep` or `stopped` if the node is offline and that is normal, else empty."""
+    """Return `asleep` or `stopped` if the node is offline for that harmless reason; otherwise an empty string."""
     return "" if view.online or view.member.absence == "offline" else view.member.absence
 
 
 def last_seen(view: NodeView, now: datetime) -> datetime | None:
-    """For an offline node, prefer the replicated time: a new leader has never heard from it."""
+    """Return when the leader last heard from the node; None if that is unknown.
+
+    For an offline node, the time in the replicated state is preferred, because a new leader has never heard from that node.
+    """
     if view.member.lost_since and not view.online:
         return to_datetime(view.member.lost_since)
     return None if view.silent_for is None else datetime.fromtimestamp(now.timestamp() - view.silent_for, UTC)

@@ -1,7 +1,7 @@
-"""The replicated state: tasks and members, with the indexes that keep scheduling cheap. Every change of a task goes
-through `put`.
+"""The replicated state: tasks and members, with the indexes that keep scheduling cheap.
 
-Tasks are frozen, so the versions before and after a change can be passed around freely.
+Every change of a task goes through `put`. Tasks are frozen, so the versions before and after a change can be passed around
+freely.
 """
 
 import heapq
@@ -32,18 +32,25 @@ from ariacluster_node.state.origin_servers import Hold, OriginAccess, Outage, ac
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
 
 MAX_REMOVED_IDS = 262_144
-"""Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
-the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files after the list was emptied."""
+"""The number of removed task ids that are remembered at least.
+
+A new task must not reuse such an id, because a node may still have the old task's files. The number exceeds `MAX_TASKS`, so
+that a node that was offline while the whole list was emptied still deletes all files.
+"""
 
 MAX_REMOVED_MEMBERS = 64
-"""Removed nodes whose names are remembered. Containers may get a new id with every start."""
+"""The most removed nodes that are remembered. There is a limit because a container may get a new id with every start."""
 
 DROP_BATCH = 4096
-"""Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
-`OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
+"""How many of a dict's oldest items `drop_oldest` deletes at once.
+
+Finding the first key of a dict passes over all deleted keys, so deleting them one by one is slow. An `OrderedDict` would avoid
+that, but copying 65,536 items for a snapshot would take 7 ms instead of 0.2 ms.
+"""
 
 
 EMPTY: dict[str, str] = {}
+"""The one empty dict that all task specs share; see `_share_empty_dicts`."""
 
 INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 """States of tasks that do not count as duplicates."""
@@ -55,13 +62,19 @@ VALUES = (
     "setting_owners",
     "removed_members",
 )  # fmt: skip
-"""Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
+"""The names of the fields of `ClusterState` that `undo` restores by assignment.
+
+They are all that commands change, except tasks, removed ids and events.
+"""
 
 _VALUES = attrgetter(*VALUES)
 
 
 def is_risky(task: Task) -> bool:
-    """Return whether the download has got other links, takes a route of its own, such as a proxy, or may replace files."""
+    """Return whether a task could do harm if a stranger has written it.
+
+    That is so if its links were replaced, if it chooses its own network route such as a proxy, or if it may overwrite files.
+    """
     if task.is_relinked:
         return True
     spec = task.spec
@@ -73,22 +86,26 @@ def is_risky(task: Task) -> bool:
 
 
 def _gets_own_route(before: Task | None, task: Task) -> bool:
-    """Return whether a change gives the task another route than it had, and than the node would choose."""
+    """Return whether a change gives the task a new network route, such as a proxy, that differs from the node's default."""
     is_changed = before is None or not has_same_route(before.spec, task.spec)
     return is_changed and not has_same_route(task.spec, TaskSpec(urls=()))
 
 
 class Mark(NamedTuple):
-    """A point during a proposal: the `VALUES`, and the lengths of the lists of changes, events and removed ids."""
+    """A savepoint within a proposal, to which `ClusterState.undo` can return."""
 
     values: tuple[Any, ...]
+    """The values of the fields in `VALUES`."""
     changes: int
+    """The number of task changes so far."""
     notes: int
+    """The number of events so far."""
     removed_ids_count: int
+    """The number of task ids that the proposal has removed so far."""
 
 
 class Change(NamedTuple):
-    """A task before and after a change; None if it did not or does not exist."""
+    """The versions of a task before and after a change. `before` is None for a new task, and `after` for a removed one."""
 
     before: Task | None
     after: Task | None
@@ -103,34 +120,40 @@ class ClusterState:
         self.removed_members: dict[str, RemovedMember] = {}
         """The latest removed nodes by id, the oldest first."""
         self.lock: Lock | None = None
-        """Requests are checked against `LocalNode.access` instead, because a state may be outdated."""
+        """The cluster's password and tokens; None if the cluster is open.
+
+        Requests are checked against `LocalNode.access` instead, because a state may be outdated.
+        """
         self.access_version = 0
-        """See `system.access.Access`."""
+        """A counter that increases whenever the lock or the set of members changes; see `peers.access.Access`."""
         self.invitations: dict[bytes, Invitation] = {}
         """The latest invitations by their `join_key`, the oldest first."""
         self.settings = ClusterSettings()
         self.setting_owners: dict[str, str] = {}
-        """For those of the `sensitive_values` that an owner or `admin` has set: the id of the node that has checked this."""
+        """For each sensitive setting that an owner or `admin` has set: the id of the node that has authenticated that user."""
         self.holds: dict[str, Hold] = {}
-        """Origins on hold because they asked for fewer requests, by `host:port`."""
+        """The busy origin servers that all nodes leave alone for a while, by `host:port`."""
         self.outages: dict[str, dict[str, Outage]] = {}
-        """Origins that could not be reached, by `host:port` and node, the oldest failure first."""
+        """The origin servers that could not be reached, by `host:port` and then by node id. The oldest failure comes first."""
         self.next_seq = 1
+        """The sequence number (`Task.seq`) for the next new task."""
         self.latest_submit_at = 0
-        """Latest submission time (ms), so that queue positions don't go backwards when clocks of nodes differ a little."""
+        """The time of the latest submission in ms. It keeps queue positions in order when the nodes' clocks differ a little."""
         self.latest_at = 0
-        """Latest time (ms) of any proposal, see `check_deadlines`."""
+        """The latest time that any proposal has had, in ms since the epoch. `check_deadlines` detects a wrong clock with it."""
         self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
+        """The outcomes of the latest proposals by id, so that a repeated proposal is not applied again."""
         self.removed_ids: dict[str, bool] = {}
-        """Removed tasks. True is a tombstone: every folder deletes the task's files."""
+        """The ids of the latest removed tasks. The value is True if every folder must also delete the task's files."""
         self.merged_clusters: dict[str, bool] = {}
         """Ids of the clusters that were merged into this one, and whether all their tasks were imported."""
         self.successor: Membership | None = None
         """The cluster that this one is merged into. Once set, the state no longer changes."""
         self.history = History()
         self.notified: dict[str, int] = {}
-        """Number of the last event that each target of notifications got."""
+        """For each notification target, the number of the last event that was sent to it."""
         self.usage: dict[str, DayUsage] = {}
+        """The traffic statistics by day (`YYYY-MM-DD`)."""
         self.term = 0
         """Latest Raft term recorded in the history."""
         self.command_version = 1
@@ -138,12 +161,15 @@ class ClusterState:
         self._create_indexes()
         self._last_assignments: dict[str, int] = {}
         self.assignments = 0
-        """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
+        """The number of assignments since this node loaded the state. It is not replicated, so it may differ between nodes."""
         self.begin_proposal()
 
     def begin_proposal(self, *, is_anonymous: bool = False, is_untrusted: bool = False, asked_at: str = "") -> None:
-        """Start to record the effects of the next proposal. `is_anonymous`, `is_untrusted`: see `Proposal`. `asked_at`: the
-        node at which a client has asked for it, if any."""
+        """Reset the lists of changes and events for the next proposal, and remember who has sent it.
+
+        `is_anonymous` and `is_untrusted` are the proposal's fields. `asked_at` is the id of the node that received the client's
+        request, or empty if the cluster acts by itself.
+        """
         self._is_anonymous = is_anonymous
         self._is_untrusted = is_untrusted
         self._asked_at = asked_at
@@ -155,33 +181,39 @@ class ClusterState:
     def _create_indexes(self) -> None:
         """Create the indexes. They are derived from the tasks and never replicated."""
         self.spec_bytes = 0
-        """Size of all task specs."""
+        """The total size of all task specs in bytes."""
         self.queue = PendingQueue()
         self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
+        """For each state, the ids of its tasks by sequence number."""
         self.order: SortedDict[int, str] = SortedDict()
+        """The ids of all tasks by sequence number, which is the order of submission."""
         self.groups: dict[str, None] = {}
-        """Tasks that are groups."""
+        """The ids of the tasks that are groups, as an ordered set."""
         self.scheduled: dict[str, None] = {}
-        """Groups that have a `sync_schedule`."""
+        """The ids of the groups that have a `sync_schedule`, as an ordered set."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
         self._unsized: dict[str, int] = {}
         self.watched: dict[str, None] = {}
-        """Tasks whose copies need attention now or in the future, see `is_watched`."""
+        """The ids of the tasks whose copies the leader must keep checking, as an ordered set; see `is_watched`."""
         self.seeding: dict[str, None] = {}
-        """Tasks that seed, or whose seeding is paused."""
+        """The ids of the tasks that seed or whose seeding is paused, as an ordered set."""
         self.seeders: dict[str, set[str]] = {}
-        """Tasks by their `seeder`."""
+        """By node id, the ids of the tasks that the node seeds."""
         self.torrents: dict[str, set[str]] = {}
-        """Tasks by their `active_torrent`."""
+        """By info hash, the ids of the unfinished or seeding tasks with that torrent."""
         self.hidden: set[str] = set()
+        """The ids of the tasks that aria2 clients have cleared from their list; see `Dismiss`."""
         self.followed: set[str] = set()
-        """Tasks whose link has led to a torrent."""
+        """The ids of the tasks whose link has led to a torrent file."""
         self.finished = FinishedTasks()
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
-        """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
+        """The sequence numbers of the tasks that have a link, by the link's hash (`duplicates.key_of`).
+
+        The value is a plain int in the common case of one task, and otherwise a sorted tuple.
+        """
 
     def assigned_to(self, node: str) -> Iterator[Task]:
         """Yield the tasks that are assigned to `node`, in queue order."""
@@ -197,10 +229,15 @@ class ClusterState:
         return len(self._assigned.get(node, ()))
 
     def downloads_left(self, nodes: Iterable[str] | None = None) -> float:
-        """Return how many more tasks `max_downloads` allows beside those of `nodes`, by default of all. Infinite without a
-        limit, and negative after it was lowered."""
+        """Return how many more tasks may be assigned before the setting `max_downloads` is reached.
+
+        Only the tasks of `nodes` count, by default those of all nodes. The result is infinite without a limit, and may be
+        negative after the limit was lowered.
+        """
         limit = self.settings.max_downloads
-        return limit - sum(map(self.load_of, self._assigned if nodes is None else nodes)) if limit > 0 else math.inf
+        if limit <= 0:
+            return math.inf
+        return limit - sum(map(self.load_of, self._assigned if nodes is None else nodes))
 
     def idle_count(self, node: str) -> int:
         """Return how many of its tasks `node` has not started."""
@@ -215,23 +252,26 @@ class ClusterState:
         return self._unsized.get(node, 0)
 
     def connections_to(self, origin: str) -> int:
-        """Return how many connections all nodes together may open to `origin`."""
+        """Return how many connections to `origin` the assigned tasks of all nodes may open together."""
         return self._connections.get(origin, 0)
 
     def last_assignment_of(self, node: str) -> int:
-        """Return the number of the latest assignment to `node`, 0 if there was none."""
+        """Return the value of the counter `assignments` when `node` last got a task; 0 if it got none."""
         return self._last_assignments.get(node, 0)
 
     def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
-        """Yield the active and completed tasks that download the same file, in order of submission.
+        """Yield the unfinished and completed tasks that download the same file as `spec`, in order of submission.
 
-        In a locked cluster, an unowned task is not among them: a stranger's proxy or mirror may have sent another file.
+        A locked cluster skips tasks that may be a stranger's, because the stranger's proxy or mirror may have sent another
+        file.
         """
         wanted = identities(spec)
-        known = [(seqs,) if isinstance(seqs, int) else seqs for key in wanted if (seqs := self._by_link.get(key))]
+        entries = filter(None, map(self._by_link.get, wanted))
+        known = [(seqs,) if isinstance(seqs, int) else seqs for seqs in entries]
         if not known:
             return
-        for seq in heapq.merge(*(map(reversed, known) if newest_first else known), reverse=newest_first):
+        ordered = map(reversed, known) if newest_first else known
+        for seq in heapq.merge(*ordered, reverse=newest_first):
             task = self.tasks[self.order[seq]]
             if self.lock and self.is_unowned(task):
                 continue
@@ -239,7 +279,10 @@ class ClusterState:
                 yield task
 
     def access_of(self, node: str, origins: tuple[str, ...], now: int) -> OriginAccess:
-        """Return whether `node` may get a task of these origins, given which nodes can reach them."""
+        """Return whether `node` may get tasks for these origin servers, judging by recent connection failures.
+
+        The servers are the mirrors of one task, so the best of them counts.
+        """
         if not self.outages or not all(origin in self.outages for origin in origins):
             return OriginAccess.FREE
         return max((self._access(node, origin, now) for origin in origins), default=OriginAccess.FREE)
@@ -248,13 +291,13 @@ class ClusterState:
         return OriginAccess.NONE if self.probes(node, (origin,)) else access(self.outages[origin], node, now)
 
     def probes(self, node: str, origins: tuple[str, ...]) -> bool:
-        """Return whether a task of `node` is testing one of these origins now."""
+        """Return whether `node` is running a task that tests whether one of these origin servers is reachable again."""
         own = (self.outages[origin].get(node) for origin in origins if origin in self.outages)
         probes = (self.tasks.get(outage.probe) for outage in own if outage and outage.probe)
         return any(task is not None and task.assigned_to == node for task in probes)
 
     def outage_of(self, node: str, origins: tuple[str, ...]) -> Outage | None:
-        """Return the outage that ends first if `node` can reach none of these origins, else None."""
+        """Return the outage that ends first if `node` can reach none of these origin servers; otherwise None."""
         own = [self.outages.get(origin, {}).get(node) for origin in origins]
         failing = [outage for outage in own if outage is not None and outage.consecutive_failures]
         return min(failing, key=lambda outage: outage.until) if failing and len(failing) == len(own) else None
@@ -269,6 +312,7 @@ class ClusterState:
         return me.registered(self.members.get(me.id, me))
 
     def busy_nodes(self) -> list[str]:
+        """Return the sorted ids of the nodes that have at least one task assigned."""
         return sorted(self._assigned)
 
     def put(self, task: Task) -> None:
@@ -291,7 +335,10 @@ class ClusterState:
             self._last_assignments[task.assigned_to] = self.assignments
 
     def _with_sender(self, before: Task | None, task: Task) -> Task:
-        """Return the task with a record of who has added it or changed its spec, if that may have been a stranger."""
+        """Return the new or edited task with marks that say who has sent the request, if that may have been a stranger.
+
+        Locking the cluster later uses these marks to find the tasks that need a review.
+        """
         if self._is_untrusted and task.listing and _gets_own_route(before, task):
             task = msgspec.structs.replace(task, is_rerouted=True)
         is_open_request = self._is_anonymous or (self._asked_at and not self.lock)
@@ -301,19 +348,22 @@ class ClusterState:
             task = msgspec.structs.replace(task, is_relinked=True)
         if self._is_anonymous:
             return msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
-        # Nobody can do harm with a plain link, so the downloads of a machine that was replaced stay as they are.
+        # A plain link can do no harm, so it needs no record of its sender. It then stays trusted if that node is replaced.
         if before is None and len(task.spec.urls) == 1 and not task.listing and not is_risky(task):
             return task
         nodes = tuple(sorted({*task.vouched_by, self._asked_at}))
         return msgspec.structs.replace(task, vouched_by=nodes, is_reviewed=False)
 
     def is_unowned(self, task: Task) -> bool:
-        """Return whether a stranger may have added or changed the task. He is the owner of a node that he has added, so a
-        node's word counts only while it is a member."""
+        """Return whether a stranger may have added or changed the task.
+
+        A stranger can add a node to an open cluster, and is an owner on that node. So the request of an owner is trusted only
+        while the node that has received it is still a member.
+        """
         return task.is_anonymous or any(node not in self.members for node in task.vouched_by)
 
     def needs_review(self, task: Task) -> bool:
-        """Return whether a locked cluster has yet to check this task, which may be a stranger's."""
+        """Return whether the task may be a stranger's, and the locked cluster has not checked it yet."""
         return not task.is_reviewed and self.is_unowned(task)
 
     def load(self, task: Task) -> None:
@@ -352,12 +402,12 @@ class ClusterState:
             if task.state is TaskState.QUEUED:
                 self._idle.setdefault(node, SortedDict())[queue_key(task)] = task.id
             _count(self._expected, node, task.size)
-            _count(self._unsized, node, not task.size)
+            _count(self._unsized, node, 0 if task.size else 1)
             for origin in origins_of(task.spec):
                 _count(self._connections, origin, task.connections or wanted_connections(task.spec))
 
     def drop(self, task: Task, *, with_data: bool = False) -> None:
-        """Delete a task and remember its id. `with_data`: its files are to be deleted."""
+        """Delete a task and remember its id. With `with_data`, the nodes must delete its files, too."""
         self.changes.append(Change(task, None))
         self.spec_bytes -= spec_size(task.spec)
         self._unindex(task)
@@ -368,30 +418,33 @@ class ClusterState:
         self.note_removed(task.id, with_data)
 
     def note_removed(self, task_id: str, with_data: bool = False) -> None:
+        """Remember the id of a removed task, unless it is known. With `with_data`, the nodes must delete its files, too."""
         if task_id not in self.removed_ids:
             self._new_removed_ids.append(task_id)
             self.removed_ids[task_id] = with_data
 
     def forget_old_removals(self) -> None:
-        """Limit the memory for removed ids."""
+        """Forget the oldest ids of removed tasks beyond `MAX_REMOVED_IDS`, to limit the memory."""
         drop_oldest(self.removed_ids, MAX_REMOVED_IDS)
 
     def put_member(self, member: Member) -> None:
         """Add or replace a member, if anything changed."""
         if self.members.get(member.id) != member:
-            self.access_version += member.id not in self.members
+            if member.id not in self.members:
+                self.access_version += 1
             self.members = self.members | {member.id: member}
             self.members_changed = True
         if member.id in self.removed_members:
             self.removed_members = {node: known for node, known in self.removed_members.items() if node != member.id}
 
     def put_removed_member(self, removed: RemovedMember) -> None:
-        """Remember a removed node as the latest one."""
+        """Add a node to the end of the list of removed members, and forget the oldest beyond `MAX_REMOVED_MEMBERS`."""
         others = [known for known in self.removed_members.values() if known.id != removed.id]
         self.removed_members = {known.id: known for known in [*others, removed][-MAX_REMOVED_MEMBERS:]}
         self.members_changed = True
 
     def drop_member(self, node: str) -> None:
+        """Delete a node from the members."""
         self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}
         self.access_version += 1
         self.members_changed = True
@@ -403,12 +456,14 @@ class ClusterState:
         )
 
     def mark(self) -> Mark:
-        """Return the current point for `undo`. Takes 0.5 µs, because values are replaced and never changed in place."""
+        """Return a savepoint for `undo`. This takes only 0.5 µs, because values are replaced and never changed in place."""
         return Mark(_VALUES(self), len(self.changes), len(self.notes), len(self._new_removed_ids))
 
     def undo(self, mark: Mark) -> None:
-        """Return to `mark`, which must be from the same proposal, after a command raised an exception. If the command
-        had changed tasks, all indexes are rebuilt, which takes seconds for 100,000 tasks."""
+        """Roll the state back to a savepoint of the same proposal, after a command has raised an exception.
+
+        If the command had changed tasks, all indexes are rebuilt, which takes seconds for 100,000 tasks.
+        """
         for name, value in zip(VALUES, mark.values, strict=True):
             setattr(self, name, value)
         for task_id in self._new_removed_ids[mark.removed_ids_count :]:
@@ -429,7 +484,7 @@ class ClusterState:
             self.load(task)
 
     def clear(self) -> None:
-        """Delete everything, one item at a time. Called in a thread for a state that is no longer used."""
+        """Free the tasks one at a time, so that other threads can run meanwhile. Call this only for a discarded state."""
         self.queue.clear()
         while self.tasks:
             self.tasks.popitem()
@@ -437,22 +492,31 @@ class ClusterState:
             self.recent_proposals.popitem()
 
     def transition(self, task: Task, name: str, at: int, **fields: Any) -> Outcome:
-        """Make the transition `name`, or refuse it if the task's state does not allow it."""
+        """Move the task to the target state of `TRANSITIONS[name]`, and set the given `fields`.
+
+        Returns a refusal if the task's current state does not allow that transition.
+        """
         transition = TRANSITIONS[name]
         if task.state not in transition.sources:
             allowed = [state for state in TaskState if state in transition.sources]
             reason = message_about(task, "refused.state", state=task.state, action=name, allowed=allowed)
             return Refusal("invalid_transition", reason)
         task = msgspec.structs.replace(task, state=transition.target, updated_at=at, hidden=False, **fields)
-        self.put(msgspec.structs.replace(task, checkpoint=None) if task.checkpoint and not task.progress_node else task)
+        if task.checkpoint and not task.progress_node:  # No node has the data that the checkpoint describes.
+            task = msgspec.structs.replace(task, checkpoint=None)
+        self.put(task)
         return None
 
     def find(self, task_id: str) -> Task | Refusal:
+        """Return the task with this id, or a refusal if there is none."""
         task = self.tasks.get(task_id)
         return task if task is not None else Refusal("task_not_found", message("refused.no_task", id=task_id))
 
     def current(self, task_id: str, attempt: int) -> Task | Refusal:
-        """Return the task if `attempt` is its running attempt. This fences off nodes whose attempt was taken back."""
+        """Return the task if `attempt` is its running attempt, or else a refusal.
+
+        This rejects the reports of a node whose attempt was taken back.
+        """
         task = self.find(task_id)
         if isinstance(task, Task) and (task.attempt != attempt or task.assigned_to is None):
             return self.stale_attempt(task, attempt)
@@ -465,9 +529,9 @@ class ClusterState:
         return Refusal("stale_attempt", reason)
 
     def _update_links(self, before: Task, after: Task) -> None:
-        """Update the duplicate index if the task's links or its activity changed."""
-        same = before.spec is after.spec or before.spec.urls == after.spec.urls
-        if same and (before.state in INACTIVE) == (after.state in INACTIVE):
+        """Update the index of duplicates if the task has other links, or has entered or left the states failed and canceled."""
+        has_same_links = before.spec is after.spec or before.spec.urls == after.spec.urls
+        if has_same_links and (before.state in INACTIVE) == (after.state in INACTIVE):
             return
         if before.state not in INACTIVE:
             self._unindex_links(before)
@@ -517,20 +581,24 @@ class ClusterState:
                 if not self._idle[node]:
                     del self._idle[node]
             _count(self._expected, node, -task.size)
-            _count(self._unsized, node, -(not task.size))
+            _count(self._unsized, node, 0 if task.size else -1)
             for origin in origins_of(task.spec):
                 _count(self._connections, origin, -(task.connections or wanted_connections(task.spec)))
 
 
 def is_watched(task: Task) -> bool:
-    """Return whether a rule or a job applies to the task's copies, or one of them is on its way out or back."""
+    """Return whether the leader must keep checking the task's copies.
+
+    That is so if the task asks for `copies` or has a pending delivery, or if a copy must be fetched, verified or deleted, or is
+    on a missing disk.
+    """
     if task.spec.copies or (task.spec.deliver_to and task.state is TaskState.DOWNLOADING) or task.delivery_due:
         return task.state is TaskState.DOWNLOADING or bool(task.copies)
     return any(copy.job or copy.verify or copy.surplus or copy.state is CopyState.AWAY for copy in task.copies)
 
 
 def check_indexable(task: Task) -> None:
-    """Compute everything that the indexes need, so that an exception occurs before anything is changed."""
+    """Raise any exception that indexing the task would raise, so that it occurs before the state is changed."""
     identities(task.spec)
     origins_of(task.spec)
     wanted_connections(task.spec)
@@ -538,8 +606,10 @@ def check_indexable(task: Task) -> None:
 
 
 def _share_empty_dicts(spec: TaskSpec) -> None:
-    """Replace empty dicts by one shared dict, which saves 19 MB for 100,000 tasks. Specs are frozen, so nobody writes
-    to it."""
+    """Replace the spec's empty dicts by one shared dict, which saves 19 MB for 100,000 tasks.
+
+    Specs are frozen, so nobody writes to the shared dict.
+    """
     for name in ("options", "tags", "prefer_tags"):
         if not getattr(spec, name):
             msgspec.structs.force_setattr(spec, name, EMPTY)
@@ -561,5 +631,5 @@ def _count(counts: dict[str, int], key: str, amount: int) -> None:
 
 
 def message_about(task: Task, code: str, **values: Any) -> str:
-    """Return a message with the task's `name` for people, and its `id` for programs."""
+    """Return the message `code` with the given values, plus the task's `name` for people and its `id` for programs."""
     return message(code, id=task.id, name=name_of(task), **values)

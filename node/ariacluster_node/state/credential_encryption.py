@@ -26,13 +26,18 @@ from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.snapshot import Snapshot
 
 KEY_BYTES = 64
-"""AES-256 twice: one half authenticates, the other encrypts."""
+"""The key length of AES-256-SIV, which uses one half of the key to authenticate and the other to encrypt."""
 
 PURPOSE = b"ariacluster secrets of tasks 1"
+"""A label that enters the key derivation and the encryption, so that this key differs from others of the same cluster."""
 
 
 class SecretTracker:
-    """Finds out whether a request brings a secret: it encrypts one that it has not decrypted before, as an edit does."""
+    """Detects whether an API request brings a new secret, such as a password.
+
+    An edit decrypts a task's secrets and encrypts them again. So a secret is new if it is encrypted without having been
+    decrypted.
+    """
 
     def __init__(self) -> None:
         self.decrypted: set[str] = set()
@@ -44,7 +49,10 @@ TRACKER: ContextVar[SecretTracker | None] = ContextVar("secret_tracker", default
 
 
 class CredentialStore:
-    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
+    """Encrypts and decrypts the secrets in task specs and settings with the cluster's key.
+
+    The function `key` returns that key, or None while this node belongs to no cluster. The methods then raise `NotReady`.
+    """
 
     def __init__(self, key: Callable[[], bytes | None]) -> None:
         self._key = key
@@ -61,10 +69,11 @@ class CredentialStore:
         return credential_detection.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))
 
     def encrypt_secret(self, secret: str) -> str:
+        """Encrypt one secret, and add the prefix that marks a value as encrypted."""
         return _encrypt_secret(self._own_key(), secret)
 
     def decrypt_secret(self, secret: str) -> str:
-        """Raises `InvalidInput` if the secret was encrypted for another cluster."""
+        """Reverse `encrypt_secret`. Raises `InvalidInput` if the secret was encrypted for another cluster."""
         return _decrypt_secret(self._own_key(), secret)
 
     def encrypt_url(self, url: str) -> str:
@@ -78,8 +87,10 @@ class CredentialStore:
         return f"{scheme}://{self.decrypt_secret(rest)}"
 
     def reencrypt(self, snapshot: Snapshot, old: bytes, new: bytes) -> Snapshot:
-        """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
-        they are; their tasks will fail and ask for them."""
+        """Return the snapshot with its secrets encrypted with another cluster's key, `new` instead of `old`.
+
+        Secrets that can't be decrypted stay as they are. Their tasks will fail and ask the user for them.
+        """
 
         targets = (target.partition("://") for target in snapshot.settings.notify_targets)
         notify = " ".join(f"{scheme}://{_reencrypt_secret(old, new, secret)}" for scheme, _, secret in targets)
@@ -102,9 +113,9 @@ class CredentialStore:
 
 
 def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
-    """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
+    """Raise `InvalidInput` if `stored`, the encrypted form of `request`, is too large, or its links lead elsewhere."""
     validate_size(stored)
-    # The query of a link may have encrypted tokens.
+    # The links are compared without their queries, because encryption changes the tokens in those.
     after, before = ({link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request))
     if origins_of(stored) != origins_of(request) or after != before:
         raise InvalidInput("input.ambiguous_login", field="url")
@@ -130,7 +141,7 @@ def _encrypt_secret(key: bytes, secret: str) -> str:
 
 
 def _decrypt_secret(key: bytes, secret: str) -> str:
-    if not credential_detection.is_encrypted(secret):  # it was stored before it counted as a secret
+    if not credential_detection.is_encrypted(secret):  # An older release has stored this value without encryption.
         return secret
     try:
         text = decrypt_text(key, secret.removeprefix(credential_detection.MARK))

@@ -15,13 +15,13 @@ from ariacluster.domain.task_spec import HERE, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"
-"""`deliver_to`: every node. Otherwise it is the name or id of a node, or a tag (`KEY=VALUE`) that several nodes may have."""
+"""The value of `deliver_to` that means every node. Other values are the name or id of a node, or a tag (`KEY=VALUE`)."""
 
 _RULE = re.compile(r"([^\s=]+)=(\S+):\s+(?:([1-9][0-9]{0,2})|(\S+))")
 
 
 class Rule(NamedTuple):
-    """Where the files of tasks with the tag `key=value` should end up."""
+    """One rule of the setting `delivery_rules`: tasks with the tag `key=value` get this `deliver_to` or number of `copies`."""
 
     key: str
     value: str
@@ -33,8 +33,10 @@ class Rule(NamedTuple):
 
 
 def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
-    """Return the nodes that should have the files. `all` and a tag skip a node that stays drained, as it would never
-    take them."""
+    """Return the members that a value of `deliver_to` names.
+
+    `all` and a tag skip nodes that were started drained, because those would never take the files.
+    """
     key, is_tag, value = (deliver_to or "").partition("=")
 
     def matches(member: Member) -> bool:
@@ -59,12 +61,12 @@ def check_target(deliver_to: str | None, members: Iterable[Member], field: str =
 
 
 def check_pin(node: str | None, members: Iterable[Member]) -> None:
-    """Raise `InvalidInput` if a task that runs only on `node` would wait forever."""
+    """Raise `InvalidInput` if a task is pinned to a node that is not a member, because the task would wait forever."""
     if node and not any(node in member.references for member in members):
         raise InvalidInput("node_error.unknown", node=node, field="node")
 
 
-@lru_cache(maxsize=1)  # needed for every new task with tags
+@lru_cache(maxsize=1)  # The rules are needed for every new task that has tags.
 def parse_rules(text: str) -> list[Rule]:
     """Parse rules such as `kind=film: nas, kind=backup: 2`. Raises `InvalidInput`."""
     rules = []
@@ -76,14 +78,18 @@ def parse_rules(text: str) -> list[Rule]:
 
 
 def with_defaults(spec: TaskSpec, state: ClusterState) -> TaskSpec:
-    """Return a new task with its own delivery, else with that of the first rule for one of its tags, else with that of the
-    settings. Raises `InvalidInput` if it names a node that doesn't exist."""
+    """Return the spec of a new task with its `deliver_to` filled in.
+
+    The spec's own value comes first, then the first delivery rule for one of its tags, then the cluster's default. Raises
+    `InvalidInput` if the spec names a node that doesn't exist.
+    """
     check_pin(spec.node, state.members.values())
     if spec.deliver_to is not None:
         check_target(spec.deliver_to, state.members.values())
         return spec
     tags = spec.prefer_tags | spec.tags
-    for rule in parse_rules(state.settings.delivery_rules) if tags else ():
+    rules = parse_rules(state.settings.delivery_rules) if tags else []
+    for rule in rules:
         if tags.get(rule.key) == rule.value:
             return msgspec.structs.replace(spec, deliver_to=rule.deliver_to, copies=spec.copies or rule.copies)
     return msgspec.structs.replace(spec, deliver_to=state.settings.deliver_to)
@@ -95,35 +101,37 @@ def can_redirect(removed: RemovedMember, members: Iterable[Member]) -> bool:
 
 
 class Redirection:
-    """Rewrites tasks and settings that name removed nodes, as their `RemovedMember.deliver_to` says.
+    """Rewrites tasks and settings that name removed nodes, so that they name the replacements that users have chosen.
 
-    A name or a tag that a member has always means that member. If several removed nodes had it, the last one counts.
+    The choice is in `RemovedMember.deliver_to`. A name or tag that a current member has always means that member. If several
+    removed nodes had it, the one that was removed last counts.
     """
 
     def __init__(self, members: Iterable[Member], removed_members: Collection[RemovedMember]) -> None:
-        self._workers = sorted(members, key=lambda member: member.id)
+        self._members = sorted(members, key=lambda member: member.id)
         self._by_reference: dict[str, RemovedMember] = {}
         self._by_folder: dict[str, RemovedMember] = {}
         for removed in removed_members:
             self._by_reference |= dict.fromkeys(removed.references, removed)
             self._by_reference |= dict.fromkeys(_tag_targets(removed.tags), removed)
             self._by_folder[removed.folder] = removed
-        for member in self._workers:
+        for member in self._members:
             for reference in (ALL, *member.references, *_tag_targets(member.tags)):
                 self._by_reference.pop(reference, None)
             self._by_folder.pop(member.folder, None)
         self._decided = {removed.id: removed for removed in removed_members if can_redirect(removed, members)}
+        """The removed nodes for which a user has chosen a usable replacement, by id."""
 
     def __bool__(self) -> bool:
         """Return whether anything may have to be rewritten."""
         return bool(self._decided)
 
     def changes(self, task: Task) -> bool:
-        """Return whether the task has to be rewritten."""
+        """Return whether the task names a removed node, or has one as a keeper, and so has to be rewritten."""
         return self.spec(task) is not task.spec or bool(self.replaced_keepers(task))
 
     def settings(self, settings: ClusterSettings) -> ClusterSettings:
-        """Return the settings with other targets in `deliver_to` and `delivery_rules`."""
+        """Return the settings with removed nodes replaced in `deliver_to` and `delivery_rules`."""
         deliver_to = self._target(settings.deliver_to)
         settings = msgspec.structs.replace(settings, deliver_to=deliver_to)
         old_rules = parse_rules(settings.delivery_rules)
@@ -135,12 +143,12 @@ class Redirection:
             if target or rule.copies:
                 rules.append(rule._replace(deliver_to=target))
             elif deliver_to:
-                # Without a rule, these files would go to the default target. One copy leaves them where they are.
+                # Without a rule, these files would go to the default target. A rule for one copy leaves them in place.
                 rules.append(rule._replace(deliver_to=None, copies=1))
         return msgspec.structs.replace(settings, delivery_rules=", ".join(map(str, rules)))
 
     def spec(self, task: Task) -> TaskSpec:
-        """Return the task's spec with another target, pin and tags; the same object if nothing changes."""
+        """Return the task's spec with removed nodes replaced in its target, pin and tags; the same object if unchanged."""
         spec = task.spec
         deliver_to, node = self._target(spec.deliver_to), self._pin(spec.node)
         tags = self._required_tags(task, node) if spec.tags else spec.tags
@@ -151,8 +159,10 @@ class Redirection:
         return msgspec.structs.replace(spec, deliver_to=deliver_to, node=node, tags=tags, prefer_tags=preferred)
 
     def replaced_keepers(self, task: Task) -> list[tuple[Copy, list[str] | None]]:
-        """Return the keepers of a group that were removed, each with the folders that take its place. None stands
-        for a node that has yet to join."""
+        """Return the copies of a group on removed nodes, each with the folders that must keep the group instead.
+
+        None in place of the folders means that the replacement node has yet to join.
+        """
         if task.listing is None:
             return []
         replaced: list[tuple[Copy, list[str] | None]] = []
@@ -160,19 +170,21 @@ class Redirection:
             removed = self._by_folder.get(copy.folder)
             if copy.surplus or removed is None or removed.id not in self._decided:
                 continue
-            heirs = [member.folder for member in targets(removed.deliver_to, self._workers)]
-            if removed.is_awaited and not heirs:
+            successors = [member.folder for member in targets(removed.deliver_to, self._members)]
+            if removed.is_awaited and not successors:
                 if not copy.awaits_successor:
                     replaced.append((copy, None))
             elif not self._is_lost(task):
-                replaced.append((copy, heirs))
+                replaced.append((copy, successors))
         return replaced
 
     def _is_lost(self, group: Task) -> bool:
-        """Return whether only removed nodes have the files of a completed group. They stay its keepers until a user retries
-        it, because their disks may come back."""
+        """Return whether only removed nodes have the files of a completed group.
+
+        Those nodes stay the group's keepers until a user retries it, because their disks may come back.
+        """
         holders = {copy.folder for copy in group.copies if copy.state is CopyState.STORED}
-        return group.state is TaskState.COMPLETED and not any(member.folder in holders for member in self._workers)
+        return group.state is TaskState.COMPLETED and not any(member.folder in holders for member in self._members)
 
     def _find(self, reference: str | None) -> RemovedMember | None:
         """Return the removed node that a name, an id or a tag means, if a user has decided what replaces it."""
@@ -182,24 +194,24 @@ class Redirection:
     def _target(self, deliver_to: str | None) -> str | None:
         removed = self._find(deliver_to)
         if removed is None or (removed.is_awaited and deliver_to not in removed.references):
-            return deliver_to  # The new node will have the tag, too.
+            return deliver_to  # If the target is a tag, the awaited replacement node is expected to have it, too.
         return removed.deliver_to or None
 
     def _pin(self, node: str | None) -> str | None:
         removed = self._find(node)
         if removed is None:
             return node
-        is_node = removed.is_awaited or any(removed.deliver_to in member.references for member in self._workers)
+        is_node = removed.is_awaited or any(removed.deliver_to in member.references for member in self._members)
         return removed.deliver_to if is_node else None
 
     def _required_tags(self, task: Task, node: str | None) -> dict[str, str]:
-        """Return as many of the task's tags as one member has, if only a removed node had all of them."""
+        """Return the tags that the task still requires if only a removed node had all of them: as many as one member has."""
         tags = task.spec.tags
-        allowed = [member for member in self._workers if member.may_run(node, ())]
+        allowed = [member for member in self._members if member.may_run(node, ())]
         if not allowed or any(member.may_run(node, tags.items()) for member in allowed):
             return tags
         for removed in reversed(self._decided.values()):
-            # A later task may require a tag on purpose that no node has yet.
+            # A task that was added after the removal keeps its tags: it may wait on purpose for a node that has them.
             if task.created_at <= removed.removed_at and tags.items() <= removed.tags.items():
                 if removed.is_awaited:
                     return tags

@@ -9,7 +9,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.url_parser import PORTS, info_hash_of, lower, split
 
 _NORMAL = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]*[a-z0-9-]/[A-Za-z0-9_~/.-]*(?:\?[A-Za-z0-9_~/.=&-]*)?")
-"""Fast path: most links are already in normal form, unless the path has a segment `.` or `..`."""
+"""Matches the links that need no normalization, unless their path has a segment `.` or `..`. This is the fast path."""
 
 _ESCAPE = re.compile("%([0-9A-Fa-f]{2})")
 
@@ -22,11 +22,11 @@ def active_torrent(task: Task | None) -> str:
 
 
 def identities(spec: TaskSpec) -> dict[int, str]:
-    """Return the normal forms of the task's links by their hash. Two tasks that share one download the same file."""
+    """Return the normalized links of a spec by their hash; none for a group. Tasks that share one download the same file."""
     return {} if spec.group else _identities_of(spec.urls)
 
 
-@lru_cache(maxsize=1024)  # submitting a task needs this twice
+@lru_cache(maxsize=1024)  # Submitting a task needs this twice.
 def _identities_of(urls: tuple[str, ...]) -> dict[int, str]:
     return {key_of(identity): identity for url in urls if (identity := normalize_url(url))}
 
@@ -49,12 +49,12 @@ def normalize_url(url: str) -> str:
 
 
 def key_of(identity: str) -> int:
-    """Return a 64-bit hash. Collisions are possible: compare the identities, too."""
+    """Return a 64-bit hash of a normalized link. Collisions are possible, so compare the links, too."""
     return int.from_bytes(blake2b(identity.encode(errors="surrogatepass"), digest_size=8).digest())
 
 
 def _normalize_escapes(text: str) -> str:
-    """Decode unnecessary escapes and write the others in upper case."""
+    """Decode the percent escapes of characters that need none, and write the remaining escapes in upper case."""
 
     def decode(found: re.Match[str]) -> str:
         char = chr(int(found[1], 16))

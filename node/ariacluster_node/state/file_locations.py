@@ -1,4 +1,4 @@
-"""The download folders of the cluster, and what the copies of a task in them are good for."""
+"""Find out which download folders have a task's files, which wait for them, and whether a delivery is complete."""
 
 from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
@@ -20,38 +20,51 @@ NO_ROOM = "storage.no_room"
 """The error of a copy that doesn't fit on its disk."""
 
 NO_ROOM_BESIDE_OLDER = "storage.no_room_beside_older"
-"""A kind of `NO_ROOM`, and so it begins with that code."""
+"""The error of a group that doesn't fit on a disk beside its older files. It begins with `NO_ROOM` on purpose."""
 
 
 class Folder(NamedTuple):
-    """The nodes that have one download folder, those that can work in it first."""
+    """One download folder, which several nodes may share."""
 
     members: list[Member]
+    """The nodes that have this folder. Those that are online and not drained come first."""
 
     @property
     def is_lost(self) -> bool:
-        """Whether no node has reached it for `node_timeout`."""
+        """Whether all nodes of this folder have been offline, or without access to it, for `node_timeout`."""
         return _is_lost(self.members[0])
 
     @property
     def takes_files(self) -> bool:
+        """Whether the folder can receive files now: one of its nodes is online, is not drained, and has access to it."""
         return not any(_obstacles(self.members[0]))
 
     @property
     def stays_drained(self) -> bool:
-        """Whether all nodes of this folder were started drained. It gets no copies, so no task should wait for one."""
+        """Whether all nodes of this folder were started drained.
+
+        Such a folder gets no copies, so no task should wait for it.
+        """
         return all(member.is_drained_at_start for member in self.members)
 
     def node_for(self, task: Task) -> Member:
-        """Return the node that fetches, verifies and drops the task's copy here. Its downloader knows whether it seeds."""
+        """Return the node that fetches, verifies and deletes the task's copy in this folder.
+
+        Among equally available nodes, the one that has downloaded the task is preferred, because it knows whether the task
+        seeds.
+        """
         return min(self.members, key=lambda member: (_obstacles(member), member.id != task.node))
 
 
 Folders = Mapping[str, Folder]
-"""By id. A folder without a member is missing; its copies stay in their tasks, because a node may join with it."""
+"""The download folders of the members, by folder id.
+
+A folder that no member has any more is missing. Tasks still list their copies in it, because a node may join with it again.
+"""
 
 
 def folders_of(members: Mapping[str, Member]) -> Folders:
+    """Group the members by their download folder."""
     folders: dict[str, Folder] = {}
     for member in sorted(members.values(), key=lambda member: (_obstacles(member), member.id)):
         folders.setdefault(member.folder, Folder([])).members.append(member)
@@ -63,6 +76,7 @@ def _is_lost(member: Member) -> bool:
 
 
 def _obstacles(member: Member) -> tuple[bool, bool, bool]:
+    """Return whether the node is lost, stopped or drained, as a sort key that puts available nodes first."""
     return _is_lost(member), member.vote_released, member.drain_until is not None
 
 
@@ -77,7 +91,10 @@ def folders_with_files(task: Task) -> set[str]:
 
 
 def occupied_folders(task: Task) -> list[str]:
-    """Return the folders that may have an intact file of the task. One missing file of many is enough to damage a copy."""
+    """Return the folders that may have at least one intact file of the task.
+
+    That includes a damaged copy of several files, because a single missing file is enough to count as damage.
+    """
     has_several = task.result is not None and task.result.file_count > 1
     states = (*HAS_FILES, CopyState.DAMAGED) if has_several else HAS_FILES
     return [copy.folder for copy in task.copies if copy.state in (*states, CopyState.PARTIAL)]
@@ -89,8 +106,11 @@ def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
 
 
 def has_duties(task: Task, now: int) -> bool:
-    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, a share link, or the syncs of
-    a group. `now` in ms."""
+    """Return whether the task must stay in the list because its files still need it.
+
+    Removing it would end a delivery, a move, the upkeep of its `copies`, a share link, or the syncs of a group. `now` is in ms
+    since the epoch.
+    """
     if not any(copy.state is not CopyState.WANTED for copy in task.copies):
         return False
     if task.listing:
@@ -101,7 +121,7 @@ def has_duties(task: Task, now: int) -> bool:
 
 
 def readers_of(task: Task, folders: Folders) -> list[Member]:
-    """Return the nodes that may have files of the task, those with the best copies first, or the one that downloads them."""
+    """Return the nodes from which the task's files may be read: those with the best copies first, or the one that downloads."""
     if task.listing and task.result is None:
         members = (member for copy in task.copies if copy.folder in folders for member in folders[copy.folder].members)
         return sorted(members, key=lambda member: member.id != task.node)
@@ -112,9 +132,10 @@ def readers_of(task: Task, folders: Folders) -> list[Member]:
 
 
 def senders_of(task: Task, folders: Folders) -> list[Member]:
-    """Return those of `readers_of` that other nodes can fetch the files from now."""
+    """Return the nodes from which another node can fetch the task's files now: those of `readers_of` that are available."""
     away = {copy.folder for copy in task.copies if copy.state is CopyState.AWAY}
-    return [one for one in readers_of(task, folders) if not (_is_lost(one) or one.vote_released or one.folder in away)]
+    readers = readers_of(task, folders)
+    return [reader for reader in readers if not (_is_lost(reader) or reader.vote_released or reader.folder in away)]
 
 
 def named_folders(deliver_to: str | None, folders: Folders) -> list[str]:
@@ -128,23 +149,26 @@ def target_folders(task: Task, folders: Folders) -> list[str]:
 
 
 def keeping_folders(group: Task, folders: Folders) -> list[str]:
-    """Return the keepers of a group, see `keepers`. If all have left the cluster, its other copies take their place."""
+    """Return the keepers of a group: the folders that must have all its files.
+
+    If all keepers have left the cluster, return the folders with temporary copies instead.
+    """
     copies = [copy for copy in group.copies if copy.folder in folders]
     return [copy.folder for copy in copies if not copy.surplus] or [copy.folder for copy in copies]
 
 
 def is_awaited(task: Task, folders: Folders) -> bool:
-    """Return whether a folder that takes files now waits for those of the task."""
+    """Return whether a folder that can receive files now is waiting for the task's files."""
     return any(is_awaited_in(copy, folders) for copy in task.copies)
 
 
 def is_awaited_in(copy: Copy, folders: Folders) -> bool:
-    """Return whether the copy has a job, and its folder takes files now."""
+    """Return whether the copy's folder has a pending transfer of the files, and can receive them now."""
     return bool(copy.job) and copy.folder in folders and folders[copy.folder].takes_files
 
 
 def is_wanted_in(task: Task, folder: str, folders: Folders) -> bool:
-    """Return whether the folder waits for files of the task."""
+    """Return whether the folder waits for the task's files, because it has a pending transfer or is a delivery target."""
     copy = task.copy_in(folder)
     if copy is not None and copy.job:
         return True
@@ -153,7 +177,7 @@ def is_wanted_in(task: Task, folder: str, folders: Folders) -> bool:
 
 
 def other_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
-    """Return the other folders that keep the files of a task."""
+    """Return the folders besides `folder` that keep the task's files permanently, and are still in the cluster."""
     if task.listing:
         keepers = [copy.folder for copy in task.copies if not copy.surplus]
     else:
@@ -162,8 +186,10 @@ def other_keepers(task: Task, folder: str, folders: Folders) -> list[str]:
 
 
 def is_delivered(task: Task, folders: Folders) -> bool:
-    """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now.
-    The targets of a group are its keepers."""
+    """Return whether the files have arrived at one target at least, and at all targets that can receive files now.
+
+    The targets are the folders that `deliver_to` names or, for a group, its keepers.
+    """
     if task.listing:
         if _waits_for_new_keeper(task, folders):
             return False
@@ -172,27 +198,31 @@ def is_delivered(task: Task, folders: Folders) -> bool:
         is_due = any(not _may_catch_up_later(task, copy, folders) for copy in awaited)
         return not stored.isdisjoint(keeping_folders(task, folders)) and not is_due
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
-    return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
+    if delivered.isdisjoint(named):
+        return False
+    return all(target in delivered or not folders[target].takes_files for target in named)
 
 
 def _waits_for_new_keeper(group: Task, folders: Folders) -> bool:
-    """Return whether the group has no keeper, and waits like a single download for the node that replaces a removed one."""
+    """Return whether all keepers of the group have left, and it waits for a new node that replaces one of them."""
     keepers = [copy for copy in group.copies if not copy.surplus]
     return any(copy.awaits_successor for copy in keepers) and not any(copy.folder in folders for copy in keepers)
 
 
 def _may_catch_up_later(group: Task, copy: Copy, folders: Folders) -> bool:
-    """Return whether a keeper has no room for the group, and is like one that sleeps. A folder for which a user has just
-    asked is not: the group stays `delivering` until that has the files."""
+    """Return whether the group may complete without this keeper because its disk is full, as if the keeper were asleep.
+
+    This doesn't apply to a folder that a user has asked for: the group stays `delivering` until that folder has the files.
+    """
     is_requested = copy.job is not CopyJob.RULE and not copy.arrived_at
     return copy.error.startswith(NO_ROOM) and not is_requested and copy.folder not in target_folders(group, folders)
 
 
 def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
-    """Return whether the copy in `folder` may be deleted if those in `kept` are intact."""
+    """Return whether the temporary copy in `folder` may be deleted, given that the copies in the folders `kept` are intact."""
     stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - {folder}
     copy, count = task.copy_in(folder), task.spec.copies or 1
-    # A keeper of a group may be asleep for weeks, and catches up from the others.
+    # A group doesn't wait for all its keepers: one may be asleep for weeks, and then fetches the files from the others.
     is_due = task.delivery_due if task.listing else any(other.job is CopyJob.DELIVERY for other in task.copies)
     if copy is None or not copy.surplus or is_due:
         return False
@@ -200,7 +230,7 @@ def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
 
 
 def differing_paths(result: Result, paths: Sequence[str]) -> dict[int, str] | None:
-    """Return `Copy.paths` for a folder in which the files have these paths."""
+    """Return the paths that differ from those in the result, by file number from 1; None if all are equal. See `Copy.paths`."""
     pairs = enumerate(zip(result.files, paths, strict=False), 1)
     return {number: path for number, (file, path) in pairs if path != file.path} or None
 
@@ -211,15 +241,15 @@ def short_hash(value: object) -> int:
 
 
 def copy_hash(copy: Copy | None) -> int:
-    """Return a hash that changes with the copy."""
+    """Return a hash of all fields of a copy, by which a report detects that the copy has changed meanwhile."""
     return short_hash(copy)
 
 
 def stored_bytes(task: Task, folders: Folders) -> int:
-    """Return the disk space that the files take at most, in all folders together."""
+    """Return the most disk space that the task's files can take, in all folders together."""
     return size_of(task) * sum(folder in folders for folder in occupied_folders(task))
 
 
 def size_of(task: Task) -> int:
-    """Return the bytes of one copy; 0 if unknown."""
+    """Return the size of one copy of the task's files in bytes; 0 if unknown."""
     return task.result.total_bytes if task.result else task.size

@@ -10,23 +10,28 @@ from ariacluster.domain.settings import DAY_S
 from ariacluster.domain.task import CopyState, Task, TaskState
 
 MIN_AGE_MS = 1000 * DAY_S
-"""A task stays this long after it has ended, so that you and your programs can see the results of a long list."""
+"""The shortest time that an ended task stays in the list: a day, so that users can see the results of a long batch."""
 
 
 class FinishedTasks:
     """An index of the completed and canceled single downloads, which finds those beyond `keep_finished` without a scan.
 
-    The methods take the time in ms, and the ids of the download folders that the members have.
+    In the methods, `limit` is that setting, `folders` has the ids of the members' download folders, and `now` is in ms since
+    the epoch.
     """
 
     def __init__(self) -> None:
         self.count = 0
-        """Includes the tasks that can't be removed."""
+        """The number of completed and canceled single downloads, including those that can't be removed yet."""
         self._unused: dict[frozenset[str], SortedList[tuple[int, str]]] = {}
-        """`_kept_until` and id of the tasks that aren't in use, by `_needed_folders`. A task loses its files without any
-        change of its own when their node leaves the cluster, and this way all such tasks are skipped in one step."""
+        """The tasks that aren't in use, as sorted pairs of `_kept_until` and id, grouped by the folders that have their files.
+
+        A task whose folders have all left the cluster must stay in the list. The task itself doesn't change when that happens,
+        so the grouping lets `expired` skip all such tasks in one step.
+        """
 
     def add(self, task: Task) -> None:
+        """Add a task to the index, if it is a completed or canceled single download."""
         if not _is_counted(task):
             return
         self.count += 1
@@ -38,6 +43,7 @@ class FinishedTasks:
         self._unused[needed].add((_kept_until(task), task.id))
 
     def remove(self, task: Task) -> None:
+        """Remove a task from the index. Pass the same version of the task as to `add`."""
         if not _is_counted(task):
             return
         self.count -= 1
@@ -60,7 +66,7 @@ class FinishedTasks:
             yield task_id
 
     def may_expire(self, task: Task, limit: int, folders: Collection[str], now: int) -> bool:
-        """Return whether the task may be removed, whether or not it is the oldest."""
+        """Return whether `keep_finished` allows removing this task now, even if older ones exist."""
         if not self.excess(limit) or not _is_counted(task) or _is_in_use(task):
             return False
         return _kept_until(task) < now and not _has_lost_folders(_needed_folders(task), folders)
@@ -94,4 +100,5 @@ def _needed_folders(task: Task) -> frozenset[str]:
 
 
 def _has_lost_folders(needed: frozenset[str], folders: Collection[str]) -> bool:
+    """Return whether all the `needed` folders, which have a task's files, have left the cluster."""
     return bool(needed) and needed.isdisjoint(folders)

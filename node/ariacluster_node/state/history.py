@@ -15,39 +15,43 @@ from ariacluster.domain.task import Task, name_of
 from ariacluster.messages import message, shorten
 
 MAX_ENTRIES = 10_000
-"""About 3 MB, and days of a busy cluster."""
+"""The most entries that the history keeps: about 3 MB, which lasts for days in a busy cluster."""
 
 MAX_SINGLE_ENTRIES = 3
-"""Up to this many tasks of one kind in one proposal get their own entry; more share one."""
+"""Up to this many events of one kind in one proposal get an entry each. More than that share one entry."""
 
 MAX_NAME_CHARS = 120
 MAX_DETAIL_CHARS = 600
-"""Longer names and details are cut."""
+"""The length at which the detail of an entry is cut."""
 
 _SEQ = struct.Struct("<I")
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One event at `at` (ms since the epoch).
-
-    `task` and `name`: the task, or the first of `count` tasks. `node` and `node_name`: id and name of the node.
-    `requested_by`: the client that asked for it, empty if the cluster acted by itself. `detail`: depends on the kind: a
-    reason, the changed fields, `deliver_to`, a term or a cluster id. `seqs`: `Task.seq` of all `count` tasks if there are
-    several, packed. `details_differ`: `detail` is only that of the first one.
-    """
+    """One entry of the history: an event, or several events of the same kind from one proposal."""
 
     seq: int
+    """The number of the entry, counted from 1."""
     at: int
+    """When the event happened, in ms since the epoch."""
     kind: Kind
     task: str = ""
+    """The id of the task, or of the first task if `count` is more than 1."""
     name: str = ""
+    """The display name of that task."""
     node: str = ""
+    """The id of the node concerned, if any."""
     node_name: str = ""
     requested_by: str = ""
+    """The API client that asked for the change; empty if the cluster acted by itself."""
     count: int = 1
+    """The number of events that share this entry."""
     detail: str = ""
+    """Text that depends on the kind: a reason, the changed fields, a `deliver_to`, a Raft term or a cluster id."""
     seqs: bytes = b""
+    """The `Task.seq` of all tasks that share this entry, 4 bytes each; empty if there is only one."""
     details_differ: bool = False
+    """Whether the events that share this entry have different details, so that `detail` is only that of the first."""
 
     def includes(self, task: Task) -> bool:
         """Return whether the task is one of several that share this entry."""
@@ -55,7 +59,10 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return packed in self.seqs and _SEQ.unpack(packed) in _SEQ.iter_unpack(self.seqs)
 
     def about(self, task: Task) -> "Entry":
-        """Return a shared entry as that of one of its tasks, without a reason that may only apply to another one."""
+        """Return an entry that several tasks share as if it were only about `task`.
+
+        A reason that may apply only to another task is left out.
+        """
         detail = self.detail
         if self.kind in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED):
             detail = ""
@@ -74,7 +81,7 @@ def _short_name(task: Task) -> str:
 
 
 class Note(msgspec.Struct, frozen=True, gc=False):
-    """An event of one command, before it is grouped and numbered. `age_ms`: how long before the proposal it happened."""
+    """An event that a command has caused, before it is grouped and numbered as an `Entry`."""
 
     kind: Kind
     task: Task | None = None
@@ -82,26 +89,29 @@ class Note(msgspec.Struct, frozen=True, gc=False):
     node_name: str = ""
     detail: str = ""
     age_ms: int = 0
+    """How long before the proposal the event happened."""
 
 
 class History:
-    """The newest entries. `seq` is the number of the last entry ever written."""
+    """The newest entries of the cluster's history, the oldest first."""
 
     def __init__(self, seq: int = 0, entries: Iterable[Entry] = ()) -> None:
         self.seq = seq
+        """The number of the last entry that was ever written."""
         self.entries: deque[Entry] = deque(entries, maxlen=MAX_ENTRIES)
 
     def shifted(self, count: int) -> "History":
-        """Return a copy whose numbers leave room for `count` earlier entries."""
+        """Return a copy in which all entry numbers are `count` higher, which leaves room to import earlier entries."""
         return History(
             self.seq + count, (msgspec.structs.replace(entry, seq=entry.seq + count) for entry in self.entries)
         )
 
     def with_earlier(self, newest_first: Iterable[Entry]) -> "History":
-        """Return a copy with those of the entries that come right before its oldest one, as far as there is room."""
+        """Return a copy with older entries added at the front, as long as their numbers leave no gap and there is room."""
         longer = History(self.seq, self.entries)
         for entry in newest_first:
-            if 0 < entry.seq == longer.seq - len(longer.entries) and len(longer.entries) < MAX_ENTRIES:
+            is_next_older = entry.seq > 0 and entry.seq == longer.seq - len(longer.entries)
+            if is_next_older and len(longer.entries) < MAX_ENTRIES:
                 longer.entries.appendleft(entry)
         return longer
 
@@ -114,21 +124,24 @@ class History:
             groups.setdefault((note.kind, note.node), []).append(note)
         chosen: list[tuple[Note, list[Note]]] = []
         for group in groups.values():
-            chosen += [(group[0], group)] if len(group) > MAX_SINGLE_ENTRIES else [(note, [note]) for note in group]
+            if len(group) > MAX_SINGLE_ENTRIES:
+                chosen.append((group[0], group))
+            else:
+                chosen += [(note, [note]) for note in group]
         written = tuple(
             Entry(
-                seq,
-                max(0, at - note.age_ms),
-                note.kind,
-                note.task.id if note.task else "",
-                _short_name(note.task) if note.task else "",
-                note.node,
-                note.node_name or (node_name_of(note.node) if note.node else ""),
-                requested_by,
-                len(group),
-                shorten(note.detail, MAX_DETAIL_CHARS),
-                b"".join(_pack(one.task) for one in group if one.task) if len(group) > 1 else b"",
-                any(one.detail != note.detail for one in group),
+                seq=seq,
+                at=max(0, at - note.age_ms),
+                kind=note.kind,
+                task=note.task.id if note.task else "",
+                name=_short_name(note.task) if note.task else "",
+                node=note.node,
+                node_name=note.node_name or (node_name_of(note.node) if note.node else ""),
+                requested_by=requested_by,
+                count=len(group),
+                detail=shorten(note.detail, MAX_DETAIL_CHARS),
+                seqs=b"".join(_pack(other.task) for other in group if other.task) if len(group) > 1 else b"",
+                details_differ=any(other.detail != note.detail for other in group),
             )
             for seq, (note, group) in enumerate(chosen, self.seq + 1)
         )

@@ -1,6 +1,7 @@
-"""The keepers of a group: the download folders that must have all its files. They are its copies that are not surplus.
+"""Add, replace and dismiss the keepers of a group: the download folders that must have all its files.
 
-`deliver_to`, `copies`, a copy and a move only decide who the keepers are. A keeper has a job until it has all files.
+The keepers are the group's copies that are not temporary (`surplus`). `deliver_to`, `copies`, a copy and a move only decide
+which folders are keepers. A keeper has a job (`Copy.job`) until it has all files.
 """
 
 from collections.abc import Collection
@@ -16,7 +17,10 @@ from ariacluster_node.state.file_locations import Folders, copies_with_files, fo
 
 
 def refuse_taken_folder(state: ClusterState, spec: TaskSpec, ignored: Collection[str] = ()) -> Outcome:
-    """Refuse a group if one of its targets keeps another under the same path, except those with the `ignored` ids."""
+    """Return a refusal if a target folder of the new group already keeps another group under the same path.
+
+    The groups whose ids are in `ignored` don't count.
+    """
     folders = folders_of(state.members)
     targets = set(named_folders(spec.deliver_to, folders))
     for other in (state.tasks[task_id] for task_id in sorted(state.groups) if task_id not in ignored):
@@ -25,17 +29,19 @@ def refuse_taken_folder(state: ClusterState, spec: TaskSpec, ignored: Collection
     return None
 
 
-def with_heirs(group: Task, folders: Folders) -> Task:
-    """Return the group with the folders that stand in for its removed keepers as keepers, so that a new one takes nothing
-    from them."""
+def with_stand_in_keepers(group: Task, folders: Folders) -> Task:
+    """Return a completed group with its temporary copies made permanent, if all its keepers have left the cluster.
+
+    Those copies are then the only ones. Without this step, they would be deleted as soon as the group gets a new keeper.
+    """
     keeping = keeping_folders(group, folders) if group.state is TaskState.COMPLETED else []
-    heirs = {copy.folder for copy in copies_with_files(group, folders) if copy.folder in keeping}
-    copies = (replace(copy, surplus=False) if copy.folder in heirs else copy for copy in group.copies)
+    stand_ins = {copy.folder for copy in copies_with_files(group, folders) if copy.folder in keeping}
+    copies = (replace(copy, surplus=False) if copy.folder in stand_ins else copy for copy in group.copies)
     return replace(group, copies=tuple(copies))
 
 
 def with_keepers(group: Task, added: Collection[str]) -> Task:
-    """Return the group with these folders as further keepers. A move away from one of them becomes a copy."""
+    """Return the group with the `added` folders as further keepers. A pending move away from one of them becomes a copy."""
     copies = {copy.folder: replace(copy, replaces="") if copy.replaces in added else copy for copy in group.copies}
     for folder in added:
         copy = copies.get(folder) or Copy(folder=folder, state=CopyState.PARTIAL)
@@ -43,19 +49,22 @@ def with_keepers(group: Task, added: Collection[str]) -> Task:
     return replace(group, copies=tuple(copies.values()))
 
 
-def with_replaced_keeper(group: Task, removed: Copy, heirs: Collection[str] | None, folders: Folders) -> Task:
-    """Return the group with the `heirs` as keepers in place of one whose node was removed. None: the heir has yet to join."""
-    if heirs is None:
+def with_replaced_keeper(group: Task, removed: Copy, successors: Collection[str] | None, folders: Folders) -> Task:
+    """Return the group with the folders `successors` as keepers, in place of a keeper whose node was removed.
+
+    If `successors` is None, the group waits for a new node with the removed node's name.
+    """
+    if successors is None:
         copies = (replace(copy, awaits_successor=True) if copy == removed else copy for copy in group.copies)
         return replace(group, copies=tuple(copies))
-    group = with_heirs(group, folders)
+    group = with_stand_in_keepers(group, folders)
     known = {copy.folder for copy in group.copies if not copy.surplus}
     group = replace(group, copies=tuple(copy for copy in group.copies if copy.folder != removed.folder))
-    return with_keepers(group, [folder for folder in heirs if folder not in known])
+    return with_keepers(group, [folder for folder in successors if folder not in known])
 
 
 def with_awaited_keeper(group: Task, state: ClusterState) -> Task:
-    """Return a new group without keepers as waiting, if its target was removed and a new node of that name is awaited."""
+    """Return a new group with a placeholder keeper if its target is a removed node whose replacement has yet to join."""
     if group.copies:
         return group
     for removed in reversed(state.removed_members.values()):
@@ -66,7 +75,10 @@ def with_awaited_keeper(group: Task, state: ClusterState) -> Task:
 
 
 def with_request(group: Task, targets: Collection[str]) -> Task:
-    """Return the group after a sync for these folders, which become keepers."""
+    """Return the group after a user has asked to sync it to the `targets` folders, which become keepers.
+
+    A single target is marked with `is_requested`, so that it may download the group itself when it is cut off.
+    """
     group = with_keepers(group, targets)
     if len(targets) != 1:
         return group
@@ -75,7 +87,10 @@ def with_request(group: Task, targets: Collection[str]) -> Task:
 
 
 def with_targets(group: Task, targets: Collection[str]) -> Task:
-    """Return the group after an edit of `deliver_to`. An earlier target stays a keeper if it has ever had all files."""
+    """Return the group with the folders of an edited `deliver_to` as keepers.
+
+    An earlier target stays a keeper if it has ever had all files.
+    """
     copies = []
     for copy in group.copies:
         is_given_up = copy.job is CopyJob.DELIVERY and not copy.arrived_at and copy.folder not in targets
@@ -84,21 +99,27 @@ def with_targets(group: Task, targets: Collection[str]) -> Task:
 
 
 def with_downloader(group: Task, folder: str) -> Task:
-    """Return the group with a copy in the folder where it is about to run, so that no file there goes unlisted."""
+    """Return the group with a copy listed for the folder that downloads it, so that the cluster knows of the files there.
+
+    The copy is temporary, unless the folder already has one.
+    """
     if group.copy_in(folder):
         return group
     return replace(group, copies=(*group.copies, Copy(folder=folder, state=CopyState.PARTIAL, surplus=True)))
 
 
 def dismissed(copy: Copy) -> Copy:
-    """Return the copy of a folder that is no longer a keeper. It is dropped once a keeper has proved to have its files."""
+    """Return the copy as temporary, because its folder is no longer a keeper.
+
+    Its files are deleted once a keeper has proved that it has them.
+    """
     delivered = bool(copy.arrived_at)
     copy = replace(copy, is_requested=False)
     return replace(copy, job=CopyJob.NONE, replaces="", error="", surplus=True, arrived_at=0, delivered=delivered)
 
 
 def reopened(group: Task, folders: Folders, at: int) -> Task:
-    """Return the group ready to run again. Every keeper will compare its files with the next result."""
+    """Return the group without its result, ready to run again. Every keeper will compare its files with the next result."""
     keeping = keeping_folders(group, folders)
     copies = []
     for copy in group.copies:

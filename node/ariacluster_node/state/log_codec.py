@@ -12,8 +12,10 @@ from ariacluster_node.state.commands import COMMAND_VERSION, Command, Proposal
 from ariacluster_node.state.snapshot import Head, Part, Snapshot, TaskIdentity, TasksPart
 
 LARGE_CHUNK = 4 * 1024 * 1024
-"""Bytes. Larger chunks are split: 256 tasks may have long histories, and the snapshot format does not allow chunks of
-16 MB."""
+"""The size in bytes above which a chunk of a snapshot is split in two.
+
+A chunk's 256 tasks may have long lists of files and failures, and the snapshot format does not allow chunks of 16 MB.
+"""
 
 _encoder = msgspec.msgpack.Encoder()
 _proposals = msgspec.msgpack.Decoder(Proposal)
@@ -59,7 +61,10 @@ def encoded_size(command: Command) -> int:
 def _encoded(value: Proposal | Command) -> bytes:
     try:
         return _encoder.encode(value)
-    except (OverflowError, UnicodeEncodeError) as error:  # an integer above 64 bits, or a lone surrogate
+    except (
+        OverflowError,
+        UnicodeEncodeError,
+    ) as error:  # An integer has more than 64 bits, or a string a lone surrogate.
         raise _encoding_error(error) from None
 
 
@@ -83,8 +88,11 @@ def decode_proposal(data: bytes) -> Proposal:
 
 
 def encode_snapshot(taken: Snapshot) -> Iterator[bytes]:
-    """Yield chunks of at most `ITEMS_PER_PART` items. May run in a thread, because a snapshot is frozen. Raise
-    `ValueError` if a chunk would not decode to the same values: the log must then be kept."""
+    """Yield the encoded chunks of a snapshot, each with at most `ITEMS_PER_PART` items.
+
+    This may run in a thread, because a snapshot is frozen. Raises `ValueError` if a chunk would not decode to the same values;
+    the log must then be kept.
+    """
     for part in snapshot.parts(taken):
         yield from _chunks(part)
 
@@ -120,8 +128,11 @@ def _read(chunks: Iterable[bytes]) -> Iterator[Part]:
 
 
 def _decode_tasks_individually(chunk: bytes) -> TasksPart | None:
-    """Decode the tasks of an unreadable chunk one by one and replace those that cannot be read. Return None if the
-    chunk has no tasks or one has no id. The chunk's checksum was correct, so another version or a bug wrote it."""
+    """Decode the tasks of an unreadable chunk one by one, and replace each unreadable task by a failed placeholder.
+
+    Returns None if the chunk is not a list of tasks, or if a task has no id. The chunk's checksum was correct, so another
+    version or a bug has written it.
+    """
     tasks: list[Task] = []
     try:
         for raw in _raw_tasks.decode(chunk).rows:

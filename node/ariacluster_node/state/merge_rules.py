@@ -1,4 +1,4 @@
-"""Merge two clusters: export state as commands, resolve conflicting tasks."""
+"""Merge two clusters: export a state as commands, resolve conflicting tasks, and restrict what a stranger may have added."""
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
@@ -37,40 +37,47 @@ _STATE_ORDER = (
     TaskState.CANCELED,
     TaskState.COMPLETED,
 )
-"""States of one attempt in the order in which they occur; a user's decision comes after the node's."""
+"""The task states in the order in which they win a conflict within one attempt, the strongest last.
+
+This is the order in which they occur, and a user's decision ranks above a node's.
+"""
 
 
-def resolve_conflict(one: Task, other: Task) -> Task:
-    """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
+def resolve_conflict(first: Task, second: Task) -> Task:
+    """Return the version that a merge keeps if both clusters have a task with the same id.
 
-    The group with the newer listing wins, then a completed task, and then one that has its files. Otherwise the
-    later attempt wins, and within one attempt the later state.
+    The group with the newer listing wins, then a completed task, and then one that has its files. Otherwise the later attempt
+    wins, and within one attempt the later state. `seq` is not compared, because each cluster has its own numbers.
     """
-    return max(one, other, key=_precedence)
+    return max(first, second, key=_precedence)
 
 
 def recency(listing: StoredListing) -> tuple[int, int]:
-    """Return a key that orders two listings of a group. One that has replaced no files has old versions, however late it is."""
+    """Return a sort key that puts the more up-to-date listing of a group last.
+
+    The time at which a sync last replaced files counts first, because a later sync that replaces nothing leaves old versions in
+    place.
+    """
     return listing.replaced_at, listing.listed_at
 
 
 def task_hash(task: Task | None) -> int:
-    """Return a hash that changes with the task, but not with its `seq`; 0 for None."""
+    """Return a hash of all fields of a task except `seq`, which differs between clusters; 0 for None."""
     return short_hash(msgspec.structs.replace(task, seq=0)) + 1 if task else 0
 
 
 def combine_settings(own: ClusterSettings, imported: ClusterSettings) -> ClusterSettings:
-    """Return this cluster's settings, with imported ones in place of defaults."""
+    """Return this cluster's settings, with the imported value for each setting that still has its default."""
     return msgspec.structs.replace(
         imported, **{name: getattr(own, name) for name in own.changed_fields(ClusterSettings())}
     )
 
 
 def has_valid_counters(task: Task) -> bool:
-    """Return whether the counters are valid and can grow without overflowing 64 bits."""
-    return all(0 <= number < 2**53 for number in (task.attempt, task.failed_attempts, task.link_revision)) and all(
-        abs(number) < 2**53 for number in (task.queue_position, task.updated_at)
-    )
+    """Return whether the numbers in an imported task are in range, so that they can grow without overflowing 64 bits."""
+    counters = (task.attempt, task.failed_attempts, task.link_revision)
+    signed = (task.queue_position, task.updated_at)
+    return all(0 <= number < 2**53 for number in counters) and all(abs(number) < 2**53 for number in signed)
 
 
 def without_history(task: Task) -> Task:
@@ -84,6 +91,7 @@ def without_history(task: Task) -> Task:
 
 
 def _precedence(task: Task) -> tuple[object, ...]:
+    """Return the sort key by which `resolve_conflict` compares two versions of a task. The larger key wins."""
     done = task.state is TaskState.COMPLETED, task.result is not None
     # The encoded task breaks a tie, so that every node keeps the same one.
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
@@ -105,8 +113,11 @@ def without_replacing(spec: TaskSpec) -> TaskSpec:
 
 
 def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
-    """Return a task that a stranger may have added or changed, paused with that reason. No node gets a file of it until a
-    user resumes it. Files that it has finished stay where they are, but don't count as its result."""
+    """Return a task that may be a stranger's as paused, with a reason that asks the user to review it.
+
+    No node gets a file of the task until a user resumes it. Files that it has finished stay where they are, but no longer count
+    as its result.
+    """
     if task.result and not task.listing:
         task = msgspec.structs.replace(task, kept_manifests=(*task.kept_manifests, task.result.manifest))
     if task.result:
@@ -119,7 +130,7 @@ def paused_for_review(state: ClusterState, task: Task, at: int) -> Task:
         not_before=0,
         hidden=False,
         is_reviewed=True,
-        # Otherwise the last attempt could still complete the task, and the keepers of a group would follow it.
+        # This keeps the last attempt from completing the task, and the keepers of a group from copying its files.
         outdated_attempt=task.attempt,
         updated_at=at,
     )
@@ -131,7 +142,10 @@ def waits_for_review(task: Task) -> bool:
 
 
 def from_stranger(state: ClusterState, task: Task) -> Task:
-    """Return a new task that a stranger may have added, as a locked cluster accepts it."""
+    """Return a new task that may be a stranger's in the harmless form that a locked cluster accepts.
+
+    It is paused, or only its seeding is if it has ended, and it may not overwrite files.
+    """
     task = msgspec.structs.replace(task, is_anonymous=True, is_reviewed=False)
     if not _has_ended(task):
         return paused_for_review(state, task, task.updated_at)
@@ -140,7 +154,10 @@ def from_stranger(state: ClusterState, task: Task) -> Task:
 
 
 def _without_further_copies(task: Task) -> Task:
-    """Return a completed task that asks for no more copies than it has. It then needs no pause, which would cost its result."""
+    """Return a completed task with `copies` lowered to the number that it already has.
+
+    Such a task causes no further transfers, so it needs no pause for a review, which would cost it its result.
+    """
     if task.state is not TaskState.COMPLETED or task.spec.copies is None:
         return task
     present = max(1, len(folders_with_files(task)))
@@ -158,18 +175,21 @@ def _has_ended(task: Task) -> bool:
 
 
 REMOVALS_PER_COMMAND = 500
-"""Removed task ids in one command: at most 27 KB."""
+"""The number of task ids in one `ImportRemovals`, which then has at most 27 KB and fits into a log entry."""
 
 EVENTS_PER_COMMAND = 8
-"""An event has less than 4 KB."""
+"""The number of events in one `ImportHistory`. An event has less than 4 KB, so the command fits into a log entry."""
 
 
 def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_until: int) -> ClusterState:
     """Return the part of a state that a cluster with another lock accepts: members, statistics, and tasks with new ids.
-    It may change or remove an `existing` task only if that was created before a recovery at `shared_until` (ms; 0: none).
 
-    A stranger may have written the rest. A removal would delete files, and a setting could send them notifications.
-    If the state is open, what was done there without a credential arrives paused, and it removes no existing task.
+    A stranger may have written the rest. A removal would delete files, and a setting could send notifications to the stranger.
+    If `state` has no lock, tasks that were added or changed there without a credential arrive paused, and no existing task is
+    removed.
+
+    `existing` has the tasks of the accepting cluster. The import may change or remove one of them only if that was created
+    before `shared_until`: the time of the recovery that split the two clusters, in ms since the epoch, or 0 if there was none.
     """
     restricted = ClusterState()
     restricted.members, restricted.usage, restricted.successor = state.members, state.usage, state.successor
@@ -185,7 +205,7 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
             restricted.load(paused_for_review(state, task, task.updated_at))
     for task_id, with_data in state.removed_ids.items():
         if (known := existing.get(task_id)) is None:
-            restricted.note_removed(task_id)  # so that a node that comes later doesn't bring it back
+            restricted.note_removed(task_id)  # A node that merges later must not bring the task back.
         elif known.created_at < shared_until and state.lock:
             restricted.note_removed(task_id, with_data)
     return restricted
@@ -194,11 +214,12 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
 def export_commands(
     state: ClusterState, cluster_id: str, *, replaces_source: bool = False, recovers: bool = False
 ) -> Iterator[Command]:
-    """Return the commands that import the whole state of the cluster `cluster_id` into another
-    cluster. `replaces_source`: that one replaces it, and continues its history. `recovers`: see `ImportMember`.
+    """Yield the commands that import the whole state of the cluster `cluster_id` into another cluster.
 
-    Proposing them again, also by another member, changes nothing. Members come first, because tasks refer to them; the
-    `RecordMerge` commands come last, because they say that everything is there.
+    Set `recovered` if the other cluster replaces this one and continues its history. `recovers` is passed to `ImportMember`.
+
+    Proposing the commands again, even from another member, changes nothing. Members come first, because tasks refer to them.
+    The `RecordMerge` commands come last, because they say that everything is there.
     """
     yield from (ImportMember(member, cluster_id, recovers) for member in state.members.values())
     yield from map(ImportRemovedMember, state.removed_members.values())
@@ -206,7 +227,7 @@ def export_commands(
         cluster_id, state.settings, state.history.seq if replaces_source else None, state.setting_owners
     )
     if replaces_source:
-        # Imported tasks get new numbers, so `seqs` would name the wrong ones.
+        # Imported tasks get new sequence numbers, so an entry's `seqs` would point to the wrong tasks.
         events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(state.history.entries))
         while entries := tuple(islice(events, EVENTS_PER_COMMAND)):
             yield ImportHistory(entries)

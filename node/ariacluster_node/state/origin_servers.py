@@ -1,4 +1,4 @@
-"""Origin servers (`host:port`) of tasks: connection limits, holds and outages."""
+"""The origin servers (`host:port`) of tasks: their connection limits, and the backoff when they are busy or unreachable."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -19,60 +19,67 @@ DEFAULT_CONNECTIONS = 8
 
 
 _PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
-"""Fast path for most links."""
+"""Matches the scheme and host of a link that has no port, login or upper case. This is the fast path for most links."""
 
 
 class Hold(msgspec.Struct, frozen=True, gc=False):
-    """A busy origin: no node contacts it before `until` (ms since the epoch). `cause`: the
-    message of the last failure if it names a host, which may be a proxy or the target of a redirect. `links`:
-    `hash_links` of the task that failed last. `is_requested`: the server has asked for the pause."""
+    """The backoff for a busy origin server, which applies to all nodes."""
 
     until: int
+    """No node gets a task for the server before this time, in ms since the epoch."""
     consecutive_failures: int = msgspec.field(name="strikes")
     cause: str = ""
+    """The message of the last failure if it names a host, which may be a proxy or the target of a redirect; else empty."""
     links: int = 0
+    """The `hash_links` of the task that failed last. It shows whether a single link is broken, or the whole server."""
     is_requested: bool = False
+    """Whether the server itself has asked for the pause."""
 
 
 class Outage(msgspec.Struct, frozen=True, gc=False):
-    """An origin that one node cannot reach: the node does not try again before `until` (ms since the epoch).
-
-    `consecutive_failures`: 0 if this node can reach it again but another cannot. `since`: start of the outage.
-    `probe`: id of the task that tests whether the origin is back. `cause`: see `Hold`.
-    """
+    """The backoff for an origin server that one node cannot reach."""
 
     until: int
+    """The node does not try the server again before this time, in ms since the epoch."""
     consecutive_failures: int = msgspec.field(default=0, name="strikes")
+    """The node's failures in a row. 0 means that this node has not failed lately, but another node has."""
     since: int = 0
+    """When the node first failed to reach the server, in ms since the epoch."""
     probe: str = ""
+    """The id of the task that tests whether the server is back, if any."""
     cause: str = ""
+    """The message of the last failure if it names a host, which may be a proxy or the target of a redirect; else empty."""
 
 
 class OriginAccess(IntEnum):
-    """Whether a node may get tasks of an origin that was unreachable."""
+    """How many tasks a node may get for an origin server, judging by recent connection failures."""
 
     NONE = 0
+    """The node gets no task for the server now."""
     PROBE = 1
-    """One task, to test the connection."""
+    """The node gets one task, which tests the connection."""
     FREE = 2
+    """The node gets tasks as usual."""
 
 
 NODES_TO_CONFIRM_OUTAGE = 3
-"""If this many nodes cannot reach an origin, the others do not try."""
+"""If this many nodes cannot reach an origin server, the remaining nodes don't try it either."""
 
 BACKOFF_RESET_MS = 3_600_000
 """After this time without a request, earlier problems of an origin are forgotten."""
 
 
 def access(outages: Mapping[str, Outage], node: str, now: int) -> OriginAccess:
-    """Return the access of `node`, given the outages of one origin by node. The caller checks whether a probe is still
-    running."""
+    """Return whether `node` may get tasks for an origin server, given that server's outages by node id.
+
+    The caller must check whether the node is still running a task that tests the server.
+    """
     recent = {name: outage for name, outage in outages.items() if outage.until + BACKOFF_RESET_MS > now}
     if not any(outage.consecutive_failures for outage in recent.values()):
         return OriginAccess.FREE
     own = recent.get(node)
     if own is None:
-        failing = sum(outage.until > now for outage in recent.values() if outage.consecutive_failures)
+        failing = sum(1 for outage in recent.values() if outage.consecutive_failures and outage.until > now)
         return OriginAccess.PROBE if failing < NODES_TO_CONFIRM_OUTAGE else OriginAccess.NONE
     if not own.consecutive_failures and not own.probe:
         return OriginAccess.FREE
@@ -80,8 +87,10 @@ def access(outages: Mapping[str, Outage], node: str, now: int) -> OriginAccess:
 
 
 def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[str, ...], now: int) -> Outage | None:
-    """Return the outage that began last, if no node that has tried can reach any of these origins. `outages`: by origin and
-    node."""
+    """Return an outage if all these origin servers are down for every node that has tried them; otherwise None.
+
+    The outage's `since` is the time from which all of them have been down. `outages` is keyed by origin and then by node id.
+    """
     found = []
     for origin in origins:
         recent = [outage for outage in outages.get(origin, {}).values() if outage.until + BACKOFF_RESET_MS > now]
@@ -94,7 +103,7 @@ def common_outage(outages: Mapping[str, Mapping[str, Outage]], origins: tuple[st
 
 
 def hold_reason(origin: str, hold: Hold, now: int) -> str:
-    """Return why all nodes wait for an origin, and for how long."""
+    """Return the message that tells users why all nodes wait for a busy origin server, and for how long."""
     time = format_wait((hold.until - now) / 1000)
     if hold.cause.startswith(("failure.proxy ", "failure.redirected ")):  # Another host is at fault.
         return message("waiting.retry", reason=hold.cause, time=time)
@@ -107,7 +116,7 @@ def origins_of(spec: TaskSpec) -> tuple[str, ...]:
     return _origins_of(spec.urls)
 
 
-@lru_cache(maxsize=8192)  # needed for every change of a task
+@lru_cache(maxsize=8192)  # This is needed for every change of a task.
 def _origins_of(urls: tuple[str, ...]) -> tuple[str, ...]:
     found = [origin for url in urls if (origin := origin_of(url))]
     return tuple(found if len(found) < 2 else sorted(set(found)))
@@ -134,8 +143,11 @@ def wanted_connections(spec: TaskSpec) -> int:
 
 
 def allowed_connections(spec: TaskSpec, settings: ClusterSettings, in_use: Callable[[str], int]) -> int | None:
-    """Return how many connections the task may open to each origin within the limits: 0 for no limit, None if none is
-    free. `in_use` returns the open connections to an origin."""
+    """Return how many connections the task may open to each of its origin servers, within the limits per server.
+
+    The result is 0 if no limit applies, and None if no connection is free. `in_use` returns the connections that other tasks
+    have to an origin.
+    """
     free = [limit - in_use(origin) for origin in origins_of(spec) if (limit := settings.limit_of(origin))]
     if not free:
         return 0

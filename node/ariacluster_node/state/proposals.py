@@ -17,41 +17,50 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.system.clock import Clock
 
 MAX_CLIENT_CHARS = 64
+"""The most characters of a client's name and address that a proposal stores, not counting the name of its token."""
 
 CLIENT: ContextVar[str] = ContextVar("requested_by", default="")
-"""Who sent the API request, in at most `MAX_CLIENT_CHARS` characters and a token's name. Empty in background tasks."""
+"""The name and address of the client that sent the current API request, and the name of its token.
+
+Empty in background tasks.
+"""
 
 CREDENTIAL: ContextVar[bytes | None] = ContextVar("credential", default=None)
-"""The credential of the API request; see `Proposal`."""
+"""The credential with which the current API request was authenticated; None in background tasks."""
 
 IS_TRUSTED: ContextVar[bool] = ContextVar("is_trusted", default=True)
 """Whether the API request comes from an owner or `admin`; see `Principal.is_trusted`. True in background tasks."""
 
 HEAD_BYTES = 512
-"""Space in a proposal for everything but its commands."""
+"""The bytes that are reserved in a proposal for everything but its commands."""
 
 FEW_COMMANDS = 64
-"""Up to this number, commands usually fit into one proposal, so it is encoded first and measured then."""
+"""Up to this many commands usually fit into one proposal, so they are encoded together without measuring each."""
 
 MAX_COMMANDS = 500
-"""Limit per proposal. Applying it takes about 5 ms and blocks the event loop."""
+"""The most commands in one proposal. Applying that many blocks the event loop for about 5 ms."""
 
 
 def build_proposals(commands: tuple[Command, ...], node_id: str, clock: Clock) -> list[tuple[Proposal, bytes]]:
-    """Split the commands into as few proposals as possible. Raises `InvalidInput` if a command is too large."""
+    """Split the commands into as few proposals as possible, and return each with its encoded bytes.
+
+    Raises `InvalidInput` if a single command is too large for a log entry.
+    """
     if len(commands) <= FEW_COMMANDS:
         proposal, payload = _build_proposal(commands, node_id, clock)
         if len(payload) <= MAX_PROPOSAL_BYTES:
             return [(proposal, payload)]
     parts: list[tuple[Proposal, bytes]] = []
-    begin, room = 0, MAX_PROPOSAL_BYTES - HEAD_BYTES
-    for place, command in enumerate(commands):
+    first, room = 0, MAX_PROPOSAL_BYTES - HEAD_BYTES
+    for index, command in enumerate(commands):
         size = log_codec.encoded_size(command)
-        if (size > room and place > begin) or place - begin == MAX_COMMANDS:
-            parts.append(_build_proposal(commands[begin:place], node_id, clock))
-            begin, room = place, MAX_PROPOSAL_BYTES - HEAD_BYTES
+        collected = index - first
+        is_full = (size > room and collected > 0) or collected == MAX_COMMANDS
+        if is_full:
+            parts.append(_build_proposal(commands[first:index], node_id, clock))
+            first, room = index, MAX_PROPOSAL_BYTES - HEAD_BYTES
         room -= size
-    parts.append(_build_proposal(commands[begin:], node_id, clock))
+    parts.append(_build_proposal(commands[first:], node_id, clock))
     if any(len(payload) > MAX_PROPOSAL_BYTES for _, payload in parts):
         raise InvalidInput("raft.too_large", most=MAX_PROPOSAL_BYTES)
     return parts

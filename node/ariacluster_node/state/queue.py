@@ -1,7 +1,7 @@
-"""Queue of pending tasks, ordered so that a scheduling decision costs what it assigns, not what waits.
+"""The queue of pending tasks, indexed so that the cost of scheduling depends on the tasks assigned, not on those waiting.
 
-Tasks with the same requirements (tags, pinned node, disk space) form a group: if no node can take one of them, the
-whole group is skipped. Within a group, tasks of the same origins form a line: while an origin is on hold, its line is
+Tasks with the same requirements (tags, pinned node, disk space) form a bucket: if no node can take one of them, the whole
+bucket is skipped. Within a bucket, tasks with the same origin servers form a line: while those servers are busy, the line is
 skipped.
 """
 
@@ -17,15 +17,22 @@ from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import counts_tries
 
 AGE_MS = 30 * 60_000
-"""Head start per priority level in ms. A task of higher priority overtakes those that were submitted up to this much
-earlier, so low priorities never starve."""
+"""The head start in the queue for each level of priority, in ms.
+
+A task of higher priority overtakes only those that were submitted up to this much earlier, so low priorities never starve.
+"""
 
 MAX_DUE_PER_WALK = 1_000
-"""Delayed tasks moved to their lines in one walk; the next walk moves the rest. Each takes about 30 µs, and a hundred
-thousand tasks may be scheduled for the same time."""
+"""The most delayed tasks that one call of `walk` makes ready; the next call continues.
+
+Each takes about 30 µs, and a hundred thousand tasks may be scheduled for the same time.
+"""
 
 MAX_POSITION = 2**52
-"""Limit of queue positions: it leaves room for the head starts of priorities, see `merge_rules`."""
+"""The largest absolute queue position that a user can set.
+
+It leaves room for the head starts of priorities below the limit that `merge_rules.has_valid_counters` checks.
+"""
 
 _MIN_STEP = 4 * 1024 * 1024
 """Smallest step, in bytes, to which the required disk space is rounded up."""
@@ -37,53 +44,68 @@ def queue_position(now: int, priority: Priority) -> int:
 
 
 def overtakes(task: Task, idle: Task) -> bool:
-    """Return whether the task starts before one that a node has not started. Only priorities count: a task that is retried
-    was submitted earlier, too, and would take the place of others for nothing."""
+    """Return whether a pending `task` should take the slot of `idle`, a task that is assigned but has not started.
+
+    Only a higher priority justifies that. A retried task is also earlier in the queue, but would displace others for nothing.
+    """
     return task.spec.priority > idle.spec.priority and queue_key(task) < queue_key(idle)
 
 
 def move_in_queue(queue: Sequence[tuple[int, int]], index: int, target: int) -> dict[int, int]:
-    """Return the new queue positions by seq after which the task at `index` is at `target`. `queue`: queue position and
-    seq of every task, sorted. Tasks behind it also move if several have the same position."""
+    """Return the new queue positions, by `Task.seq`, that move the task at `index` of the queue to the index `target`.
+
+    `queue` has the queue position and seq of every task, sorted. Tasks behind the target also get new positions if there is no
+    gap to move into.
+    """
     rest = list(queue)
     _, seq = rest.pop(index)
     lowest: int | None = None
     highest: int | None = None
     if target > 0:
-        position, other = rest[target - 1]
-        lowest = position + (other > seq)
+        lowest = _position_behind(rest[target - 1], seq)
     if target < len(rest):
-        position, other = rest[target]
-        highest = position - (other < seq)
+        next_position, next_seq = rest[target]
+        highest = next_position - 1 if next_seq < seq else next_position
     if lowest is None or highest is None:
         end = highest if lowest is None else lowest
         return {} if end is None else {seq: end}
     if lowest <= highest:
         return {seq: (lowest + highest) // 2}
+    # There is no gap between the two neighbors, so the following tasks move back until the order is right.
     moved = {seq: lowest}
     last = (lowest, seq)
-    for place in range(target, len(rest)):
-        if rest[place] > last:
+    for follower in rest[target:]:
+        if follower > last:
             break
-        follower = rest[place][1]
-        last = (last[0] + (last[1] > follower), follower)
-        moved[follower] = last[0]
+        _, follower_seq = follower
+        moved[follower_seq] = _position_behind(last, follower_seq)
+        last = (moved[follower_seq], follower_seq)
     return moved
 
 
+def _position_behind(predecessor: tuple[int, int], seq: int) -> int:
+    """Return the lowest queue position at which the task `seq` sorts after `predecessor`, a pair of position and seq."""
+    position, predecessor_seq = predecessor
+    return position + 1 if predecessor_seq > seq else position
+
+
 class Requirements(NamedTuple):
-    """The conditions for a node to run a task. `room`: free disk space in bytes, 0 if unknown; not required of the node `home`,
-    which has partial data of the task. `counts_tries`: see `retry`; such tasks pass those that wait for a server."""
+    """The conditions that a node must meet to run a task."""
 
     tags: tuple[tuple[str, str], ...]
+    """The tags that the node must have, as sorted pairs of key and value."""
     node: str | None
+    """The name or id of the node that the task is pinned to, if any."""
     room: int = 0
+    """The free disk space that the task needs, in bytes; 0 if unknown."""
     home: str | None = None
+    """The node that has partial data of the task, if any. `room` is not required of that node."""
     counts_tries: bool = False
+    """Whether the task must be tried even if its server is busy or unreachable; see `retry.counts_tries`."""
     keepers: tuple[str, ...] = ()
-    """The folders that keep a group. They need no room, because they may have most of its files already."""
+    """The folders that keep the task, if it is a group. They need no `room`, because they may have most files already."""
     needed_space: tuple[tuple[str, int], ...] = ()
-    """See `Task`. For these nodes, it replaces `room`."""
+    """The nodes that have given the task back for lack of space, each with the bytes that it needs there instead of `room`."""
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -91,6 +113,7 @@ NO_REQUIREMENTS = Requirements((), None)
 
 
 def requirements_of(task: Task) -> Requirements:
+    """Return the conditions that a node must meet to run the task."""
     if not (task.size or task.needed_space or task.spec.tags or task.spec.node or task.spec.from_rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
@@ -106,30 +129,36 @@ def requirements_of(task: Task) -> Requirements:
 
 
 def room_for(size: int) -> int:
-    """Return the disk space to require for a file, rounded up by up to 1/32 so that files of similar size share a
-    group."""
+    """Return the disk space to require for a file of this size.
+
+    The size is rounded up by up to 1/32, and to a multiple of `_MIN_STEP`, so that files of similar size share a bucket.
+    """
     piece = max(_MIN_STEP, 1 << max(0, size.bit_length() - 6))
-    return -(-size // piece) * piece
+    return (size + piece - 1) // piece * piece
 
 
 QueueKey = tuple[int, int, str]
-"""Sort key in a line: queue position, seq, task id. A plain tuple, which the garbage collector can skip."""
+"""The sort key of a pending task: its queue position, seq and id. It is a plain tuple, which the garbage collector skips."""
 
 Origins = tuple[str, ...]
+"""The origin servers (`host:port`) of a task, sorted."""
 
 
 def queue_key(task: Task) -> QueueKey:
+    """Return the key by which the queue sorts the task. The task with the lowest key starts first."""
     return (task.queue_position, task.seq, task.id)
 
 
-class Group:
-    """The lines of tasks with the same requirements. `heads` has the first task of each line, in queue order."""
+class Bucket:
+    """The pending tasks with the same requirements, in one sorted line for each set of origin servers."""
 
     def __init__(self) -> None:
         self.lines: dict[Origins, SortedList[QueueKey]] = {}
         self.heads: SortedDict[QueueKey, Origins] = SortedDict()
+        """The key of each line's first task, in queue order, with the origins of that line."""
 
     def add(self, origins: Origins, queue_key: QueueKey) -> None:
+        """Insert a task's key into the line for its origins."""
         line = self.lines.get(origins)
         if line is None:
             self.lines[origins] = SortedList([queue_key])
@@ -142,6 +171,7 @@ class Group:
             self.heads[queue_key] = origins
 
     def discard(self, origins: Origins, queue_key: QueueKey) -> None:
+        """Remove a task's key from the line for its origins. The key must be in that line."""
         line = self.lines[origins]
         if line[0] == queue_key:
             del self.heads[queue_key]
@@ -153,10 +183,10 @@ class Group:
 
 
 class PendingQueue:
-    """Tasks that are ready, grouped by requirements, and tasks whose `not_before` has not come yet."""
+    """The pending tasks: those that are ready, in buckets by requirements, and those whose `not_before` has not come yet."""
 
     def __init__(self) -> None:
-        self.groups: dict[Requirements, Group] = {}
+        self.buckets: dict[Requirements, Bucket] = {}
         self._delayed: SortedList[tuple[int, str]] = SortedList()
         self._waiting: dict[str, Task] = {}
         self._priorities = dict.fromkeys(Priority, 0)
@@ -165,6 +195,7 @@ class PendingQueue:
         return len(self._waiting)
 
     def add(self, task: Task) -> None:
+        """Add a pending task. If it has a `not_before`, it becomes ready only when `walk` is called after that time."""
         self._waiting[task.id] = task
         self._priorities[task.spec.priority] += 1
         if task.not_before:
@@ -181,29 +212,29 @@ class PendingQueue:
             self._delayed.remove((task.not_before, task.id))
             return
         requirements = requirements_of(task)
-        group = self.groups[requirements]
-        group.discard(origins_of(task.spec), queue_key(task))
-        if not group.lines:
-            del self.groups[requirements]
+        bucket = self.buckets[requirements]
+        bucket.discard(origins_of(task.spec), queue_key(task))
+        if not bucket.lines:
+            del self.buckets[requirements]
 
     def clear(self) -> None:
         """Remove everything, one item at a time, so that other threads can run in between."""
         while self._waiting:
             self._waiting.popitem()
-        for group in self.groups.values():
-            for line in group.lines.values():
+        for bucket in self.buckets.values():
+            for line in bucket.lines.values():
                 line.clear()
-        self.groups.clear()
+        self.buckets.clear()
         self._delayed.clear()
         self._priorities = dict.fromkeys(Priority, 0)
 
     @property
     def ready(self) -> bool:
-        """Whether any task is ready."""
-        return bool(self.groups)
+        """Whether any task is ready to start, as opposed to waiting for its `not_before`."""
+        return bool(self.buckets)
 
     def has_above(self, priority: Priority) -> bool:
-        """Return whether any task, delayed or not, has a higher priority."""
+        """Return whether any pending task, delayed or not, has a higher priority than this."""
         return any(count and waiting > priority for waiting, count in self._priorities.items())
 
     def next_due(self) -> int | None:
@@ -211,25 +242,28 @@ class PendingQueue:
         return self._delayed[0][0] if self._delayed else None
 
     def walk(self, now: int) -> "QueueWalk":
-        """Iterate over the tasks that are ready at `now`, in order. Delayed tasks that are due move to their lines;
-        this is a cache update, not a change of the state."""
+        """Return an iterator over the tasks that are ready at `now`, in queue order.
+
+        This first moves delayed tasks that are due into their buckets. That updates an index, and is no change of the
+        replicated state.
+        """
         for _ in range(MAX_DUE_PER_WALK):
             if not self._delayed or self._delayed[0][0] > now:
                 break
             _, task_id = self._delayed.pop(0)
             self._enqueue(self._waiting[task_id])
-        return QueueWalk(self.groups)
+        return QueueWalk(self.buckets)
 
     def _enqueue(self, task: Task) -> None:
         requirements = requirements_of(task)
-        group = self.groups.get(requirements)
-        if group is None:
-            group = self.groups[requirements] = Group()
-        group.add(origins_of(task.spec), queue_key(task))
+        bucket = self.buckets.get(requirements)
+        if bucket is None:
+            bucket = self.buckets[requirements] = Bucket()
+        bucket.add(origins_of(task.spec), queue_key(task))
 
 
 class QueuedTask(NamedTuple):
-    """A task that a `QueueWalk` yields."""
+    """A pending task as `QueueWalk` yields it, with the keys of its bucket and its line."""
 
     queue_key: QueueKey
     requirements: Requirements
@@ -237,44 +271,52 @@ class QueuedTask(NamedTuple):
 
     @property
     def task_id(self) -> str:
+        """The id of the task."""
         return self.queue_key[2]
 
 
 class QueueWalk:
-    """Iterator over the ready tasks. Lines are opened as they are reached, so that it costs only what it visits. The
-    queue must not change meanwhile."""
+    """An iterator over the ready tasks in queue order, which can skip whole buckets and lines.
 
-    def __init__(self, groups: dict[Requirements, Group]) -> None:
-        self._groups = groups
+    It looks at a line only when it reaches it, so the cost depends on the tasks visited. The queue must not change meanwhile.
+    """
+
+    def __init__(self, buckets: dict[Requirements, Bucket]) -> None:
+        self._buckets = buckets
         self._heads: dict[Requirements, Iterator[tuple[QueueKey, Origins]]] = {
-            requirements: iter(group.heads.items()) for requirements, group in groups.items()
+            requirements: iter(bucket.heads.items()) for requirements, bucket in buckets.items()
         }
         self._open: list[tuple[QueueKey, Requirements, Origins, Iterator[QueueKey] | None]] = []
-        for requirements in groups:
+        """A heap with the next task of each line that was reached.
+
+        The iterator over the rest of the line is None at its first task.
+        """
+        for requirements in buckets:
             self._push_next_head(requirements)
         self._skipped: set[Requirements] = set()
 
     def __iter__(self) -> Iterator[QueuedTask]:
-        """Yield each task once. After `skip_group` or `skip_line`, the rest of its group or line is skipped."""
+        """Yield each task once, except those that `skip_bucket` or `skip_line` has excluded."""
         while self._open:
             queue_key, requirements, origins, rest = heappop(self._open)
             if requirements in self._skipped:
                 continue
-            if rest is None:  # head of a line: the next line may have earlier tasks than the rest of this one
+            if rest is None:
+                # This is the first task of its line. The next line may have tasks that come before the rest of this one.
                 self._push_next_head(requirements)
-                rest = iter(self._groups[requirements].lines[origins])
+                rest = iter(self._buckets[requirements].lines[origins])
                 next(rest)
             self._line_skipped = False
             yield QueuedTask(queue_key, requirements, origins)
             if not self._line_skipped and requirements not in self._skipped and (following := next(rest, None)):
                 heappush(self._open, (following, requirements, origins, rest))
 
-    def skip_group(self, requirements: Requirements) -> None:
-        """Skip the group: no node meets these requirements."""
+    def skip_bucket(self, requirements: Requirements) -> None:
+        """Skip all further tasks with these requirements, because no node meets them."""
         self._skipped.add(requirements)
 
     def skip_line(self) -> None:
-        """Skip the rest of the current line."""
+        """Skip all further tasks with the same requirements and origin servers as the task that was just yielded."""
         self._line_skipped = True
 
     def _push_next_head(self, requirements: Requirements) -> None:

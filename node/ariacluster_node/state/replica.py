@@ -1,4 +1,4 @@
-"""This node's copy of the state: read it, propose changes, wait for commits."""
+"""A node's copy of the replicated state: read it, propose changes, and wait for their commit."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
@@ -43,40 +43,46 @@ from ariacluster_node.system.clock import Clock
 log = structlog.get_logger()
 
 PROPOSE_TIMEOUT = 8.0
-"""Time limit for a commit in seconds: longer than an election, shorter than clients wait."""
+"""Seconds to wait for a commit: longer than an election takes, but shorter than clients wait for an answer."""
 
 FALLBACK_TIMEOUT = 12.0
-"""Further seconds for which a write waits until this node is standalone. Copying a large state takes several."""
+"""Extra seconds that a write without a leader waits for this node to become standalone.
+
+The node must first copy its state, which takes several seconds if the state is large.
+"""
 
 SYNC_TIMEOUT = 5.0
 """Time limit for a linearizable read in seconds: longer than an election."""
 
 TRY_SYNC_TIMEOUT = 0.5
-"""Time limit for a read that otherwise returns this node's possibly outdated state. A reachable leader confirms within
-milliseconds."""
+"""Seconds that a read waits for the leader's confirmation before it uses this node's possibly outdated state.
+
+A reachable leader confirms within milliseconds.
+"""
 
 QUORUM_TIMEOUT = 1.0
-"""Seconds without a majority until requests fail. An election takes less."""
+"""Seconds without a majority after which requests fail. An election takes less time."""
 
 RETRY_DELAY_S = 0.1
 """Seconds between retries while there is no leader."""
 
 
 CHANGE_ATTEMPTS = 10
-"""Attempts to change what others change at the same time. Each fails only if another change succeeds."""
+"""How often `change_current` tries a change that conflicts with concurrent ones. Each conflict means that another succeeded."""
 
 MAX_IN_FLIGHT = 8
-"""Concurrent proposals of one bulk request. More would delay other requests."""
+"""The most proposals that one bulk request may have uncommitted at a time. More would delay other requests."""
 
 
 _ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
+"""The commands that a standalone node may be able to apply to its local copy."""
 
 
 class Replica:
-    """This node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands.
+    """A node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands.
 
-    `mode` says what the node may do with it. While the node is `standalone`, `state` is a local copy with its own changes,
-    and the log goes to `committed`.
+    `mode` says what the node may do with the state. While the node is `standalone`, `state` is a local copy with the node's own
+    changes, and the log is applied to `committed`.
     """
 
     def __init__(
@@ -84,37 +90,49 @@ class Replica:
     ) -> None:
         self.state: ClusterState = ClusterState()
         self._committed: ClusterState | None = None
+        """The replicated state while `state` is a local copy; otherwise None."""
         self.fallback: Fallback | None = None
+        """The service that works without a leader.
+
+        It needs this replica, so it can't be passed in, and sets this when it starts.
+        """
         self.local_revision = 0
-        """Increases with every change of `state` that doesn't come from the log."""
+        """A counter that increases with every change of `state` that doesn't come from the log."""
         self.node_id = node_id
         self._clock = clock
         self._consensus: Consensus | None = None
         self._waiting: dict[str, asyncio.Future[tuple[Outcome, ...]]] = {}
+        """The futures for the outcomes of this node's uncommitted proposals, by proposal id."""
         self._commit_waits: set[asyncio.Timeout] = set()
+        """The time limits of the running commits, which `use_local` makes expire at once."""
         self._watchers: list[Callable[[ApplyResult | None], None]] = []
         self._commit_watchers: list[Callable[[float], None]] = []
         self.import_done = True
-        """Whether the state includes the tasks that this node brings from its previous cluster. Until then, a task missing
-        from the state may still exist."""
+        """Whether the state includes the tasks that this node brings from its previous cluster.
+
+        Until then, a task that is missing from the state may still exist.
+        """
         self.exclusion = ""
         """The message with which the members refuse this node, for example after its removal; empty if they don't."""
         self.knows_time = asyncio.Event()
-        """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
-        time becomes part of deadlines."""
+        """Set once this node has compared its clock with those of the other nodes. A starting node clears it.
+
+        Proposals wait for this event, because their time becomes part of deadlines.
+        """
         self.knows_time.set()
         self._check_room_for_tasks = check_room_for_tasks
-        """Raises `Unavailable` if this node's disk is too full for new tasks."""
+        """A check before each `Submit`, which raises `Unavailable` if this node's disk is too full for new tasks."""
 
     # -- StateMachine ---------------------------------------------------------------------------------------------
 
     def apply(self, index: int, payload: bytes) -> None:
+        """Apply a committed log entry to the replicated state, and tell its proposer and the watchers."""
         try:
             proposal = log_codec.decode_proposal(payload)
         except UnsupportedCommand:
-            raise  # other nodes can read it: skipping it would make this copy differ
+            raise  # Newer nodes can read the entry, so skipping it would make this copy differ from theirs.
         except AriaClusterError as error:
-            # No node can read it, so skipping it keeps the copies equal.
+            # No node can read the entry, so skipping it keeps all copies of the state equal.
             log.error("log entry skipped", index=index, reason=error.detail)
             return
         applied = apply(self.committed, proposal)
@@ -134,13 +152,16 @@ class Replica:
         self._notify(applied)
 
     def supports(self, payload: bytes) -> bool:
+        """Return whether this release understands the commands in an encoded log entry."""
         return log_codec.command_version_of(payload) <= COMMAND_VERSION
 
     def snapshot(self) -> Callable[[], Iterable[bytes]]:
+        """Copy the replicated state now, and return a function that encodes the copy. That function may run in a thread."""
         taken = snapshot.take(self.committed)
         return lambda: log_codec.encode_snapshot(taken)
 
     def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
+        """Decode a snapshot, and return a function that makes it the replicated state."""
         state = log_codec.decode_snapshot(chunks)
         return lambda: self._replace(state)
 
@@ -162,6 +183,7 @@ class Replica:
 
     @property
     def mode(self) -> Mode:
+        """The current relation of `state` to the log. The table `ALLOWED` says what the node may do in each mode."""
         if self._committed is not None:
             return Mode.HANDING_OVER if self.has_leader else Mode.STANDALONE
         status = self.status
@@ -171,12 +193,12 @@ class Replica:
 
     @property
     def standalone(self) -> bool:
-        """Whether `state` is this node's own copy."""
+        """Whether `state` is a local copy that this node changes without a leader, until it has handed the changes over."""
         return ALLOWED[self.mode].decide_alone
 
     @property
     def ready(self) -> bool:
-        """Whether `state` is the replicated one, and has caught up with a leader since this node started."""
+        """Whether `state` is the replicated state, and has caught up with a leader since this node started."""
         return ALLOWED[self.mode].speak_for_cluster
 
     @property
@@ -191,7 +213,7 @@ class Replica:
 
     @property
     def stale(self) -> bool:
-        """Whether this copy may be outdated: there is no leader, or this node hasn't caught up."""
+        """Whether `state` may be outdated, because there is no leader or this node hasn't caught up."""
         return not (self.has_all_tasks and self.has_leader and self.knows_time.is_set())
 
     @property
@@ -201,20 +223,23 @@ class Replica:
 
     @property
     def is_switching(self) -> bool:
-        """Whether this node is about to become standalone, or to hand its changes over."""
+        """Whether a change of mode is due: to standalone because the leader is gone, or back because a leader has returned."""
         if self.fallback is None or self.status is None:
             return False
-        return not self._has_handed_over if self.has_leader else not self.standalone
+        if self.has_leader:
+            return not self._has_handed_over
+        return not self.standalone
 
     @property
     def _has_handed_over(self) -> bool:
+        """Whether the cluster has all changes that this node has made alone, and `state` is the replicated state again."""
         return self.fallback is None or (self.fallback.has_handed_over and self._committed is None)
 
     # -- without a leader -----------------------------------------------------------------------------------------
 
     @property
     def committed(self) -> ClusterState:
-        """The state that the log has produced."""
+        """The replicated state as the log has produced it, without the local changes of a standalone node."""
         return self._committed or self.state
 
     @property
@@ -235,39 +260,42 @@ class Replica:
         return self.fallback.is_own(task) if task else task_id in self.state.removed_ids
 
     def runs_alone(self, task_id: str) -> bool:
-        """Like `decides_alone`, but not for a task that another node runs for this one."""
+        """Return whether `decides_alone` is true, and this node also runs the task instead of waiting for another node."""
         task = self.state.tasks.get(task_id)
-        return self.decides_alone(task_id) and (
-            task is None or (self.fallback is not None and self.fallback.runs(task))
-        )
+        if not self.decides_alone(task_id):
+            return False
+        return task is None or (self.fallback is not None and self.fallback.runs(task))
 
     def is_cut_off_from(self, node: str) -> bool:
-        """Return whether this node is standalone, and the other one doesn't answer. A request to it would only time out."""
+        """Return whether this node is standalone and has no connection to `node`, so that a request would only time out."""
         if self.mode is not Mode.STANDALONE or node == self.node_id:
             return False
         return self._consensus is None or not self._consensus.is_connected(node)
 
     def check_own(self, task_id: str) -> None:
-        """Raise `NoQuorum` if a change of this task needs the cluster. Its state here may be outdated, so it must not be the
-        reason for a refusal."""
+        """Raise `NoQuorum` if this node is standalone, and may not change the task without the cluster.
+
+        Call this before checking the task's state. That state may be outdated here, so it must not be the reason for a refusal.
+        """
         if self.standalone and not self.decides_alone(task_id):
             raise NoQuorum(self.needs_cluster())
 
     def use_local(self, state: ClusterState) -> None:
-        """Become standalone on this copy of the state."""
+        """Enter standalone mode, and use the given copy as `state`. Commits that wait for the lost leader stop waiting."""
         self._committed, self.state = self.state, state
         while self._commit_waits:
             self._commit_waits.pop().reschedule(0)
         self.notify_local(None)
 
     def use_committed(self) -> None:
-        """Return to the replicated state."""
+        """Leave standalone mode: discard the local copy, and use the replicated state as `state` again."""
         if self.standalone:
             _discard(self.state)
             self.state, self._committed = self.committed, None
         self.notify_local(None)
 
     def notify_local(self, applied: ApplyResult | None) -> None:
+        """Tell the watchers about a change that did not come from the log. None means that the whole state was replaced."""
         self.local_revision += 1
         self._notify(applied)
 
@@ -277,24 +305,30 @@ class Replica:
         return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
 
     def _time_left(self, deadline: float, fall_back: bool) -> float:
-        is_due = fall_back and self.status is not None and not self.has_leader
-        return deadline - self._clock.monotonic() + (FALLBACK_TIMEOUT if is_due else 0)
+        """Return the seconds until `deadline`. Without a leader, a write that may fall back gets `FALLBACK_TIMEOUT` more."""
+        awaits_standalone = fall_back and self.status is not None and not self.has_leader
+        return deadline - self._clock.monotonic() + (FALLBACK_TIMEOUT if awaits_standalone else 0)
 
     async def _wait_for_switch(self, deadline: float, *, fall_back: bool = False) -> None:
+        """Wait until the node has entered or left standalone mode if that is due, or until the time is up."""
         while self.is_switching and self._time_left(deadline, fall_back) > 0:  # noqa: ASYNC110
             await asyncio.sleep(RETRY_DELAY_S / 5)
 
     # -- for the services -----------------------------------------------------------------------------------------
 
     def attach(self, consensus: Consensus) -> None:
-        """Use this consensus from now on."""
+        """Use this Raft instance from now on.
+
+        It is not a constructor argument, because a node gets a new one with each cluster.
+        """
         self._consensus = consensus
 
     def detach(self) -> None:
+        """Forget the Raft instance, because this node stops or leaves its cluster."""
         self._consensus = None
 
     def clear(self) -> None:
-        """Start with an empty state, for another cluster."""
+        """Replace the state with an empty one, because this node is about to join another cluster."""
         self._committed = None
         self._replace(ClusterState())
 
@@ -303,23 +337,24 @@ class Replica:
         self._watchers.append(callback)
 
     def on_commit(self, callback: Callable[[float], None]) -> None:
-        """Call `callback` with the duration of each proposal of this node in seconds."""
+        """Call `callback` after each committed proposal of this node, with the seconds that the commit took."""
         self._commit_watchers.append(callback)
 
     @property
     def consensus(self) -> Consensus:
-        """The attached consensus. Raises `NotReady` if there is none."""
+        """The Raft instance of this node's cluster. Raises `NotReady` if the node is not in a cluster."""
         if self._consensus is None:
             raise NotReady("cluster.not_joined")
         return self._consensus
 
     @property
     def status(self) -> ConsensusStatus | None:
-        """The state of the consensus; None while this node isn't in a cluster."""
+        """The status of Raft on this node, such as its leader and voters; None while this node isn't in a cluster."""
         return self._consensus.status() if self._consensus else None
 
     @property
     def has_leader(self) -> bool:
+        """Whether this node currently knows a Raft leader."""
         status = self.status
         return status is not None and status.leader is not None
 
@@ -351,8 +386,10 @@ class Replica:
         return message("cluster.no_majority", nodes=names, n=len(names))
 
     async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
-        """Return once the state includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
-        or `UnknownOutcome` if that can't be confirmed in time."""
+        """Wait until the state includes everything that was committed before this call.
+
+        Raises `NoQuorum`, `NoLeader`, `NotReady` or `UnknownOutcome` if that can't be confirmed in time.
+        """
         if not self.import_done:
             raise NotReady("cluster.not_current")
         deadline = self._clock.monotonic() + timeout
@@ -366,13 +403,16 @@ class Replica:
         await self._require_synced(deadline)
 
     async def confirm(self, task_id: str) -> None:
-        """Return once this node may act on the task as `state` has it: it has caught up, or it decides about the task alone.
-        Raises the errors of `sync`."""
+        """Wait until this node's view of the task is current enough to act on.
+
+        That is at once if the node is standalone and decides about the task alone, and otherwise after `sync`, whose errors
+        this raises.
+        """
         if not self.decides_alone(task_id):
             await self.sync()
 
     async def try_sync(self, *, timeout: float = TRY_SYNC_TIMEOUT) -> bool:
-        """Like `sync`, but return False instead of raising an error, and soon."""
+        """Briefly try to confirm with the leader that the state is up to date, and return whether that has worked."""
         if self.stale:
             return False
         try:
@@ -382,8 +422,11 @@ class Replica:
         return True
 
     async def sync_for_write(self, *, timeout: float = PROPOSE_TIMEOUT, fall_back: bool = False) -> None:
-        """Like `sync`, for a write that depends on the current state. Raises `NoLeader`, `NoQuorum` or `NotReady`, like the
-        write itself. `fall_back`: the write is about tasks, so it is also enough that this node is standalone."""
+        """Wait until the state is up to date, before a write that depends on it.
+
+        Set `fall_back` for a write about tasks: it is then also enough that this node is standalone. Raises `NoLeader`,
+        `NoQuorum` or `NotReady`, as the write itself would.
+        """
         if fall_back and self.fallback:
             await self._sync_or_fall_back(timeout)
             return
@@ -395,6 +438,7 @@ class Replica:
         await self._require_synced(deadline)
 
     async def _sync_or_fall_back(self, timeout: float) -> None:
+        """Wait until the state is up to date, or this node has become standalone."""
         deadline = self._clock.monotonic() + timeout
         while True:
             await self._wait_for_switch(deadline, fall_back=True)
@@ -408,15 +452,18 @@ class Replica:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _require_synced(self, deadline: float) -> None:
+        """Wait until the cluster has the changes that this node has made alone. Raises `NotReady` at the deadline."""
         if not self._has_handed_over:
             await self._wait_for_switch(deadline)
         if not self._has_handed_over:
             raise NotReady("cluster.not_current")
 
     async def _wait_for_time(self, timeout: float) -> None:
+        """Wait until this node has compared its clock with the cluster's. Raises `NotReady` if that takes too long."""
         if self.knows_time.is_set():
             return
-        await self.catch_up(timeout)  # the leader passes the time on, so without one, fail as a proposal would
+        # The cluster's time comes from the leader. Without a leader, this raises the same error as a proposal would.
+        await self.catch_up(timeout)
         try:
             async with asyncio.timeout(timeout):
                 await self.knows_time.wait()
@@ -424,7 +471,7 @@ class Replica:
             raise NotReady("cluster.not_current") from None
 
     async def catch_up(self, timeout: float = PROPOSE_TIMEOUT) -> None:
-        """Return once `committed` is up to date. Raises `NoLeader` or `NoQuorum`."""
+        """Wait until `committed` has everything that the leader has committed. Raises `NoLeader` or `NoQuorum`."""
         deadline = self._clock.monotonic() + timeout
         while (left := deadline - self._clock.monotonic()) > 0:
             try:
@@ -438,16 +485,16 @@ class Replica:
     async def propose(self, commands: Sequence[Command], *, timeout: float = PROPOSE_TIMEOUT) -> list[Outcome]:
         """Commit the commands in order, in as few log entries as possible. Return their outcomes once applied here.
 
-        Raises `NoLeader`, `NoQuorum`, `Overloaded` or `NotReady` if nothing was committed, `UnknownOutcome` if that is
-        unknown or only a part was, `InvalidInput` if a command is too large, and `UnsupportedCommand` if a member doesn't
-        support it.
+        Without a leader, commands about tasks go to the local copy, which refuses those that need the cluster.
 
-        Without a leader, commands about tasks go to the local state, which refuses those that need the cluster.
+        Raises `NoLeader`, `NoQuorum`, `Overloaded` or `NotReady` if nothing was committed, and `UnknownOutcome` if that is
+        unknown or only a part was. Raises `InvalidInput` if a command is too large, and `UnsupportedCommand` if a member
+        doesn't support it.
         """
         return await self._propose(commands, timeout, self._may_fall_back(commands))
 
     async def propose_to_cluster(self, commands: Sequence[Command]) -> list[Outcome]:
-        """Like `propose`, but never to the local state."""
+        """Commit the commands like `propose`, but only through the log, never to the local copy of a standalone node."""
         return await self._propose(commands, PROPOSE_TIMEOUT, fall_back=False)
 
     async def _propose(self, commands: Sequence[Command], timeout: float, fall_back: bool) -> list[Outcome]:
@@ -467,8 +514,10 @@ class Replica:
     async def propose_many(
         self, commands: Sequence[Command], *, at_once: int, timeout: float = PROPOSE_TIMEOUT
     ) -> list[Outcome]:
-        """Like `propose`, with up to `at_once` log entries in flight, for thousands of commands. The order may change if the
-        leader is lost meanwhile."""
+        """Commit thousands of commands like `propose`, with up to `at_once` log entries in flight.
+
+        The entries may be applied in another order if the leader is lost meanwhile.
+        """
         if not commands and self.standalone:
             return []
         fall_back = self._may_fall_back(commands)
@@ -476,10 +525,10 @@ class Replica:
         parts = build_proposals(tuple(commands), self.node_id, self._clock)
         committed: dict[int, tuple[Outcome, ...]] = {}
         problems: list[Unavailable | UnknownOutcome] = []
-        left = iter(enumerate(parts))
+        unsent = iter(enumerate(parts))
 
         async def commit_parts() -> None:
-            for number, (proposal, payload) in left:
+            for number, (proposal, payload) in unsent:
                 if problems:
                     return
                 try:
@@ -490,20 +539,25 @@ class Replica:
         async with asyncio.TaskGroup() as group:
             for _ in range(at_once):
                 group.create_task(commit_parts())
+        if problems and committed:
+            raise UnknownOutcome("cluster.partly_applied")
         if problems:
             unknown_outcome = next((error for error in problems if isinstance(error, UnknownOutcome)), None)
-            raise UnknownOutcome("cluster.partly_applied") if committed else unknown_outcome or problems[0]
+            raise unknown_outcome or problems[0]
         return [outcome for number in range(len(parts)) for outcome in committed[number]]
 
     async def change(self, command: Command) -> None:
-        """Commit one command. Raises the error that a refusal names."""
+        """Commit one command. If it is refused, raise the error that belongs to the refusal's code."""
         [outcome] = await self.propose([command])
         if isinstance(outcome, Refusal):
             raise by_code(outcome.code)(outcome.detail, task=outcome.task or None)
 
     async def change_current(self, command: Callable[[], Command | None]) -> None:
-        """Commit the command that `command` makes of the current state; None if there is nothing to change. If the state
-        changed meanwhile, which the command must detect as a conflict, make it again."""
+        """Build a command from the current state and commit it, and try again if a concurrent change causes a `Conflict`.
+
+        The function `command` builds it, or returns None if there is nothing to change. The command must detect the conflict
+        itself, for example with an `expected_hash`.
+        """
         for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             made = command()
             try:
@@ -518,7 +572,10 @@ class Replica:
         return self.fallback is not None and any(isinstance(command, _ABOUT_TASKS) for command in commands)
 
     async def _prepare(self, commands: Sequence[Command], timeout: float, fall_back: bool) -> None:
-        """Wait until the commands can be proposed. A standalone node uses its own time."""
+        """Wait until this node's clock is checked, and raise an error if the commands can't be proposed.
+
+        A standalone node doesn't wait, and uses its own clock.
+        """
         if not fall_back:
             await self._wait_for_time(timeout)
         elif not (self.knows_time.is_set() or self.standalone):
@@ -528,19 +585,22 @@ class Replica:
             await self._check_room_for_tasks()
 
     def _check_supported(self, commands: Sequence[Command]) -> None:
-        """Raise an error that names the outdated members. The leader checks again; see `supports`."""
+        """Raise `UnsupportedCommand` with the names of the members that are too old for the commands.
+
+        The leader checks this again; see `supports`.
+        """
         needed = required_version(commands)
         behind = [member.name for member in self.state.members.values() if member.command_version < needed]
         if behind:
             raise UnsupportedCommand("cluster.old_nodes", nodes=behind)
 
     async def _commit(self, proposal: Proposal, payload: bytes, timeout: float, fall_back: bool) -> tuple[Outcome, ...]:
-        """Commit one log entry. Retries keep its id, so it is applied only once."""
+        """Commit one log entry, retrying until the time is up. Retries keep the proposal's id, so it is applied only once."""
         waiter: asyncio.Future[tuple[Outcome, ...]] = asyncio.get_running_loop().create_future()
         self._waiting[proposal.id] = waiter
         deadline = self._clock.monotonic() + timeout
         unknown_outcome: AriaClusterError | None = None
-        delay = 0.0  # the first retry follows the loss of a leader, and waits for the next one anyway
+        delay = 0.0  # The first retry needs no delay: it follows the loss of a leader, and waits for the next leader anyway.
         try:
             while (left := self._time_left(deadline, fall_back)) > 0:
                 if fall_back and (outcomes := await self._apply_locally(proposal, unknown_outcome)) is not None:
@@ -548,18 +608,19 @@ class Replica:
                 try:
                     await self._send(payload, left, fall_back)
                     if not waiter.done():
-                        # Not `wait_for`: on a time-out it would cancel the waiter, which the next try needs.
+                        # `asyncio.wait_for` would cancel the waiter on a time-out, but the next try still needs it.
                         await asyncio.wait({waiter}, timeout=max(RETRY_DELAY_S, deadline - self._clock.monotonic()))
                     if not waiter.done():
                         unknown_outcome = _unconfirmed()
                 except NoLeader as error:
                     unknown_outcome = unknown_outcome or error
-                    if not (fall_back or isinstance(unknown_outcome, UnknownOutcome)) and self.quorum_lost():
+                    may_be_committed = isinstance(unknown_outcome, UnknownOutcome)
+                    if not (fall_back or may_be_committed) and self.quorum_lost():
                         raise NoQuorum(self.needs_cluster()) from None
                 except UnknownOutcome:
                     unknown_outcome = _unconfirmed()
                 except Unavailable:
-                    if isinstance(unknown_outcome, UnknownOutcome):  # an earlier try may have been accepted
+                    if isinstance(unknown_outcome, UnknownOutcome):  # An earlier try may have been committed.
                         raise unknown_outcome from None
                     raise
                 if waiter.done():
@@ -574,10 +635,12 @@ class Replica:
             waiter.cancel()
 
     async def _send(self, payload: bytes, timeout: float, fall_back: bool) -> None:
-        """Try once to commit an entry. A leader that was cut off would wait for the whole `timeout`, so `use_local` ends the
-        wait with `UnknownOutcome`."""
+        """Try once to commit a log entry.
+
+        A leader that was cut off would wait for the whole `timeout`, so `use_local` ends the wait early with `UnknownOutcome`.
+        """
         if not self.has_leader:
-            # The caller comes back after this time, and then decides whether to give up or to use the local state.
+            # The time limit is short, so that the caller can soon decide whether to give up or to use the local copy.
             await self.consensus.propose(payload, timeout=min(timeout, RETRY_DELAY_S if fall_back else QUORUM_TIMEOUT))
             return
         try:
@@ -591,9 +654,14 @@ class Replica:
             raise _unconfirmed() from None
 
     async def _apply_locally(self, proposal: Proposal, earlier: AriaClusterError | None) -> tuple[Outcome, ...] | None:
-        """Return the outcomes; None unless this node is standalone. `earlier`: how the tries with a leader have ended."""
+        """Apply the proposal to the local copy and return the outcomes; None unless this node is standalone.
+
+        `earlier` is the error of the previous tries with a leader. If one of them may have been committed, that error is raised
+        instead of a refusal that would claim that nothing has changed.
+        """
         outcomes = await self.fallback.apply(proposal) if self.fallback and self.standalone else None
-        if isinstance(earlier, UnknownOutcome) and any(one and one.code == NoQuorum.code for one in outcomes or ()):
+        needs_cluster = any(outcome and outcome.code == NoQuorum.code for outcome in outcomes or ())
+        if needs_cluster and isinstance(earlier, UnknownOutcome):
             raise earlier
         return outcomes
 
@@ -614,6 +682,6 @@ def _unconfirmed() -> UnknownOutcome:
 
 
 def _discard(state: ClusterState) -> None:
-    """Deallocating 100,000 tasks at once would block the event loop. `clear` releases them gradually."""
+    """Free the memory of a state gradually in a thread. Deallocating 100,000 tasks at once would block the event loop."""
     if state.tasks:
         asyncio.get_running_loop().run_in_executor(None, state.clear)

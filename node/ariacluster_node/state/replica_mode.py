@@ -16,28 +16,31 @@ class Mode(Enum):
     """How a node's copy of the state relates to the log of its cluster."""
 
     STARTING = auto()
-    """It has yet to catch up with a leader, or it lacks changes that the node has made alone before its restart."""
+    """The state has not caught up with a leader yet, or lacks changes that the node made alone before its restart."""
     IMPORTING = auto()
-    """It has caught up, but lacks the tasks that the node brings from its previous cluster."""
+    """The state has caught up, but still lacks the tasks that the node brings from its previous cluster."""
     IN_CLUSTER = auto()
-    """It follows the log. This includes the seconds of an election."""
+    """The state follows the log. This is the normal mode, and it includes the seconds of an election."""
     STANDALONE = auto()
-    """There is no leader, and the node works on a copy of its own."""
+    """There is no leader, so the node works on a local copy of the state."""
     HANDING_OVER = auto()
-    """A leader is back, and the node proposes the changes of that copy."""
+    """A leader is back, and the node proposes the changes that it has made to its local copy."""
 
 
 class Allowed(NamedTuple):
     """The things that a node may do in one mode."""
 
     decide_alone: bool
-    """Change its own tasks without the log. It refuses other changes."""
+    """Whether the node may change its own tasks without the log. It refuses all other changes meanwhile."""
     speak_for_cluster: bool
-    """Report that it is ready, admit a cluster, and assign tasks if it is the leader."""
+    """Whether the node may report that it is ready, admit another cluster, and assign tasks if it is the leader."""
     work_on_own_tasks: bool
-    """Download, copy and delete their files. With a part of its tasks, it would delete the partial files of the others."""
+    """Whether the node may download, copy and delete the files of its tasks.
+
+    A node that knew only some of its tasks would delete the partial files of the rest.
+    """
     trust_absence: bool
-    """Conclude that a task doesn't exist because the state lacks it, and delete its documents."""
+    """Whether the node may conclude that a task doesn't exist because the state lacks it, and delete its documents."""
 
 
 ALLOWED = {
@@ -47,10 +50,14 @@ ALLOWED = {
     Mode.STANDALONE: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
     Mode.HANDING_OVER: Allowed(decide_alone=True, speak_for_cluster=False, work_on_own_tasks=True, trust_absence=False),
 }
+"""The things that a node may do, by mode.
+
+`Replica.standalone`, `ready`, `has_own_tasks` and `has_all_tasks` read this table.
+"""
 
 
 class Fallback(Protocol):
-    """Keeps a node working without a leader; see the package `standalone`."""
+    """The service that keeps a node working while it has no leader; see the package `standalone`."""
 
     @property
     def has_handed_over(self) -> bool:
@@ -62,7 +69,7 @@ class Fallback(Protocol):
 
     @property
     def queue(self) -> PendingQueue:
-        """This node's own pending tasks, while it is standalone."""
+        """The pending tasks that this node runs while it is standalone."""
 
     def is_own(self, task: Task) -> bool:
         """Return whether this node is standalone, and may change the task."""
@@ -71,8 +78,10 @@ class Fallback(Protocol):
         """Return whether this node is standalone, and runs the task whenever it is pending."""
 
     def follow(self) -> None:
-        """Bring the local state up to date with the replicated one, except for its tasks."""
+        """Update the members, settings and history of the local copy from the replicated state. The tasks stay as they are."""
 
     async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
-        """Apply the proposal to the local state and store the result. Return None if the node is not standalone any more.
-        Raises `UnknownOutcome` if the result could not be stored."""
+        """Apply the proposal to the local copy, store the changes on disk, and return the outcomes.
+
+        Returns None if the node is not standalone any more. Raises `UnknownOutcome` if the changes could not be stored.
+        """

@@ -11,17 +11,23 @@ from ariacluster.messages import message, parse
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, number_option, origins_of
 
 MAX_NODES = 3
-"""Different nodes on which a task may fail before the task itself is considered the cause."""
+"""If a task fails because of its node, or crashes it, on this many different nodes, the task is considered the cause."""
 
 MAX_CRASHING_ATTEMPTS = 2
-"""Attempts in which a task may crash aria2, which stops all downloads of a node. It keeps its partial data, because the node
-may be the cause: a stalled disk looks the same."""
+"""A task fails once it has crashed aria2 in this many attempts, because a crash stops all downloads of a node.
+
+The task keeps its partial data, because the node may be the cause: a stalled disk looks the same.
+"""
 
 MAX_CONTENT_FAILURES = 2
-"""A wrong checksum is retried once, because the file may have changed during the download, and with each mirror by itself."""
+"""A task fails once its content was wrong this many times, for example its checksum.
+
+One retry is allowed, because the file may have changed during the download. A task with several mirrors gets one retry with
+each.
+"""
 
 CRASH_WINDOW_MS = 5 * 60_000
-"""A node that is lost this soon after it started a task may have been crashed by it."""
+"""If a node is lost this soon after it has started a task, the task is suspected of having crashed the node."""
 
 MAX_RETRY_AFTER_MS = 24 * 3_600_000
 """Longest wait that an origin can ask for."""
@@ -30,65 +36,67 @@ MAX_OUTAGE_MS = 24 * 3_600_000
 """How long tasks are retried while their server is busy."""
 
 MAX_UNREACHABLE_MS = 3 * MAX_OUTAGE_MS
-"""How long they are retried while it is unreachable: a weekend without internet. A wrong host name looks the same."""
+"""How long tasks are retried while their server is unreachable: long enough for a weekend without internet.
+
+A wrong host name looks the same, so the time must be limited.
+"""
 
 MIN_DELAY_MS = 1_000
 """Shortest delay before any retry, whatever the settings say."""
 
 MIN_PROGRESS = 1_048_576
-"""Bytes that an attempt must get further than all before it for its failure not to count: aria2's smallest piece
-size."""
+"""A failure doesn't count if its attempt got this many bytes further than all earlier ones: aria2's smallest piece."""
 
 ARIA2_TRIES = 5
 """aria2's default of `max-tries`."""
 
 DEFAULT_SETTINGS = ClusterSettings()
 
-UNKNOWN_ERROR, TIMEOUT, NOT_FOUND, CANNOT_RESUME, DISK_FULL, IO_ERROR, UNKNOWN_HOST, BAD_METALINK = (
-    1,
-    2,
-    3,
-    8,
-    9,
-    17,
-    19,
-    20,
-)
-BAD_RESPONSE, REDIRECT_LOOP, LOGIN_FAILED, BAD_TORRENT, BAD_OPTION, OVERLOADED, WRONG_CHECKSUM = (
-    22,
-    23,
-    24,
-    25,
-    28,
-    29,
-    32,
-)
-"""Codes of aria2. The node also uses them for errors that it finds itself."""
-
-LOCAL_SERVER, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, WEB_PAGE = 100, 102, 105, 106, 107
-"""Codes of the gateway: the server is on this machine, can't be reached, has a certificate that is not trusted, shares no
-TLS version with the node, or sends a web page instead of the file."""
-
+# These are error codes of aria2. The node also uses them for errors that it finds itself.
+UNKNOWN_ERROR = 1
+TIMEOUT = 2
+NOT_FOUND = 3
 UNFINISHED = 7
 """aria2's code for a download that it has stopped: when it exits, or after `bt-stop-timeout`."""
-
+CANNOT_RESUME = 8
+DISK_FULL = 9
 SAME_TORRENT = 12
 """aria2's code for a second download with the same info hash."""
+IO_ERROR = 17
+UNKNOWN_HOST = 19
+BAD_METALINK = 20
+FTP_REFUSED = 21
+"""aria2's code for most refusals of an FTP server."""
+BAD_RESPONSE = 22
+REDIRECT_LOOP = 23
+LOGIN_FAILED = 24
+BAD_TORRENT = 25
+BAD_OPTION = 28
+OVERLOADED = 29
+WRONG_CHECKSUM = 32
 
-FTP_REFUSED, NEEDS_FTPS = 21, 109
-"""aria2's code for most refusals of an FTP server, and the gateway's if it demands TLS."""
-
-RANGE_MISMATCH, FILE_CHANGED = 104, 108
-"""Codes of the gateway: the server has sent two versions of the file in one attempt, or another one than in the last."""
-
+# The codes from 100 on are the node's own. Most of them come from its gateway.
+LOCAL_SERVER = 100
+"""The error code for a link that leads to a server on the node's own machine."""
+NO_CONNECTION = 102
+"""The error code for a server that can't be reached."""
+RANGE_MISMATCH = 104
+"""The error code for a server that has sent two versions of the file within one attempt."""
+UNTRUSTED_CERTIFICATE = 105
+TLS_MISMATCH = 106
+"""The error code for a server that has no TLS version in common with the node."""
+WEB_PAGE = 107
+"""The error code for a server that sends a web page instead of the file."""
+FILE_CHANGED = 108
+"""The error code for a server that sends another version of the file than in the previous attempt."""
+NEEDS_FTPS = 109
+"""The error code for an FTP server that demands TLS."""
 FILE_SYSTEM_LIMIT = 110
-"""Not a code of aria2: the node's file system refuses the size or the name of a file."""
-
+"""The error code for a file whose size or name the node's file system refuses."""
 WHOLE_PAGE = 111
-"""Not a code of aria2: the complete file looks like an error page. The node keeps it, in case the user wants it."""
-
+"""The error code for a complete file that looks like an error page. The node keeps the file, in case the user wants it."""
 WRONG_SIZE = 112
-"""Code of the gateway: a response has another size than the listing of its folder says. The partial file may still be good."""
+"""The error code for a response whose size differs from the listing of its folder. The partial file may still be good."""
 
 GOT_INDEX = "failure.folder_link"
 """Message code for `WHOLE_PAGE` if the page is the index of a folder."""
@@ -97,77 +105,81 @@ GOT_LOGIN_PAGE = "failure.login_page"
 """Message code for `WHOLE_PAGE` if the page asks for a login."""
 
 CRASHED_ARIA2 = "failure.crashes"
-"""Message code of an attempt that crashed aria2. Its error code is 0, like that of all other faults of a node."""
+"""The message code of an attempt that crashed aria2. Such a failure has the error code 0, like other faults of a node."""
 
 
 class Cause(NamedTuple):
-    """Meaning of an aria2 error: who is at fault, whether a retry can help, and the message for users (see `messages`)."""
+    """The meaning of an error code."""
 
     kind: FailureKind
+    """The party at fault, such as the origin server, the link or the node."""
     retryable: bool
+    """Whether another attempt can help."""
     message: str
+    """The code of the message for users; see `ariacluster.messages`."""
     restart: bool = False
-    """The partial data cannot be used by the next attempt."""
+    """Whether the next attempt must start from zero, because it cannot use the partial data."""
 
 
-O, N, L, C = FailureKind.ORIGIN, FailureKind.NODE, FailureKind.LINK, FailureKind.CONTENT  # noqa: E741
-T, U = FailureKind.THROTTLED, FailureKind.UNREACHABLE
+SERVER_PROBLEMS = frozenset({FailureKind.THROTTLED, FailureKind.UNREACHABLE})
+"""The kinds of failures that say nothing about the file or the node: the server is busy or unreachable.
 
-SERVER_PROBLEMS = frozenset({T, U})
-"""Server problems that say nothing about the file or the node: they do not count as failed attempts and end only after
-`MAX_OUTAGE_MS` or `MAX_UNREACHABLE_MS`."""
+They don't count as failed attempts. The task gives up only after `MAX_OUTAGE_MS` or `MAX_UNREACHABLE_MS`.
+"""
 
 CAUSES: dict[int, Cause] = {
-    UNKNOWN_ERROR: Cause(O, True, "failure.connection"),
-    TIMEOUT: Cause(O, True, "failure.timeout"),
-    NOT_FOUND: Cause(L, False, "failure.not_found"),
-    4: Cause(L, False, "failure.not_found"),
-    5: Cause(O, True, "failure.too_slow"),
-    6: Cause(O, True, "failure.network"),
-    UNFINISHED: Cause(N, True, "failure.aria2_stopped"),
-    CANNOT_RESUME: Cause(O, True, "failure.no_resume", restart=True),
-    DISK_FULL: Cause(N, True, "failure.disk_full"),
-    10: Cause(C, True, "failure.partial_mismatch", restart=True),
-    11: Cause(N, True, "failure.same_file"),
-    SAME_TORRENT: Cause(N, True, "failure.same_torrent"),
-    13: Cause(N, True, "failure.file_exists"),
-    14: Cause(N, True, "failure.rename"),
-    15: Cause(N, True, "failure.open"),
-    16: Cause(N, True, "failure.create"),
-    IO_ERROR: Cause(N, True, "failure.read_write"),
-    18: Cause(N, True, "failure.folder"),
-    UNKNOWN_HOST: Cause(U, True, "failure.server_name"),
-    BAD_METALINK: Cause(C, False, "failure.metalink"),
-    FTP_REFUSED: Cause(O, True, "failure.ftp"),
-    BAD_RESPONSE: Cause(O, True, "failure.response"),
-    REDIRECT_LOOP: Cause(L, False, "failure.redirects"),
-    LOGIN_FAILED: Cause(L, False, "failure.login"),
-    BAD_TORRENT: Cause(C, False, "failure.torrent"),
-    26: Cause(C, False, "failure.torrent_damaged"),
-    27: Cause(C, False, "failure.magnet"),
-    BAD_OPTION: Cause(C, False, "failure.option"),
-    OVERLOADED: Cause(T, True, "failure.overloaded"),
-    31: Cause(N, True, "failure.removed"),
-    WRONG_CHECKSUM: Cause(C, True, "failure.checksum", restart=True),
-    FILE_SYSTEM_LIMIT: Cause(N, True, "failure.file_system_limit"),
-    RANGE_MISMATCH: Cause(O, True, "failure.range_mismatch", restart=True),
-    FILE_CHANGED: Cause(O, True, "failure.partial_mismatch", restart=True),
-    LOCAL_SERVER: Cause(L, False, "failure.local_server"),
-    UNTRUSTED_CERTIFICATE: Cause(O, False, "failure.certificate"),
-    TLS_MISMATCH: Cause(O, True, "failure.tls"),
-    NEEDS_FTPS: Cause(L, False, "failure.ftps"),
-    WEB_PAGE: Cause(L, False, "failure.refused_link"),
-    WHOLE_PAGE: Cause(L, False, "failure.refused_link"),
-    WRONG_SIZE: Cause(C, False, "failure.unknown"),
-    NO_CONNECTION: Cause(U, True, "failure.unreachable"),
+    UNKNOWN_ERROR: Cause(FailureKind.ORIGIN, True, "failure.connection"),
+    TIMEOUT: Cause(FailureKind.ORIGIN, True, "failure.timeout"),
+    NOT_FOUND: Cause(FailureKind.LINK, False, "failure.not_found"),
+    4: Cause(FailureKind.LINK, False, "failure.not_found"),
+    5: Cause(FailureKind.ORIGIN, True, "failure.too_slow"),
+    6: Cause(FailureKind.ORIGIN, True, "failure.network"),
+    UNFINISHED: Cause(FailureKind.NODE, True, "failure.aria2_stopped"),
+    CANNOT_RESUME: Cause(FailureKind.ORIGIN, True, "failure.no_resume", restart=True),
+    DISK_FULL: Cause(FailureKind.NODE, True, "failure.disk_full"),
+    10: Cause(FailureKind.CONTENT, True, "failure.partial_mismatch", restart=True),
+    11: Cause(FailureKind.NODE, True, "failure.same_file"),
+    SAME_TORRENT: Cause(FailureKind.NODE, True, "failure.same_torrent"),
+    13: Cause(FailureKind.NODE, True, "failure.file_exists"),
+    14: Cause(FailureKind.NODE, True, "failure.rename"),
+    15: Cause(FailureKind.NODE, True, "failure.open"),
+    16: Cause(FailureKind.NODE, True, "failure.create"),
+    IO_ERROR: Cause(FailureKind.NODE, True, "failure.read_write"),
+    18: Cause(FailureKind.NODE, True, "failure.folder"),
+    UNKNOWN_HOST: Cause(FailureKind.UNREACHABLE, True, "failure.server_name"),
+    BAD_METALINK: Cause(FailureKind.CONTENT, False, "failure.metalink"),
+    FTP_REFUSED: Cause(FailureKind.ORIGIN, True, "failure.ftp"),
+    BAD_RESPONSE: Cause(FailureKind.ORIGIN, True, "failure.response"),
+    REDIRECT_LOOP: Cause(FailureKind.LINK, False, "failure.redirects"),
+    LOGIN_FAILED: Cause(FailureKind.LINK, False, "failure.login"),
+    BAD_TORRENT: Cause(FailureKind.CONTENT, False, "failure.torrent"),
+    26: Cause(FailureKind.CONTENT, False, "failure.torrent_damaged"),
+    27: Cause(FailureKind.CONTENT, False, "failure.magnet"),
+    BAD_OPTION: Cause(FailureKind.CONTENT, False, "failure.option"),
+    OVERLOADED: Cause(FailureKind.THROTTLED, True, "failure.overloaded"),
+    31: Cause(FailureKind.NODE, True, "failure.removed"),
+    WRONG_CHECKSUM: Cause(FailureKind.CONTENT, True, "failure.checksum", restart=True),
+    FILE_SYSTEM_LIMIT: Cause(FailureKind.NODE, True, "failure.file_system_limit"),
+    RANGE_MISMATCH: Cause(FailureKind.ORIGIN, True, "failure.range_mismatch", restart=True),
+    FILE_CHANGED: Cause(FailureKind.ORIGIN, True, "failure.partial_mismatch", restart=True),
+    LOCAL_SERVER: Cause(FailureKind.LINK, False, "failure.local_server"),
+    UNTRUSTED_CERTIFICATE: Cause(FailureKind.ORIGIN, False, "failure.certificate"),
+    TLS_MISMATCH: Cause(FailureKind.ORIGIN, True, "failure.tls"),
+    NEEDS_FTPS: Cause(FailureKind.LINK, False, "failure.ftps"),
+    WEB_PAGE: Cause(FailureKind.LINK, False, "failure.refused_link"),
+    WHOLE_PAGE: Cause(FailureKind.LINK, False, "failure.refused_link"),
+    WRONG_SIZE: Cause(FailureKind.CONTENT, False, "failure.unknown"),
+    NO_CONNECTION: Cause(FailureKind.UNREACHABLE, True, "failure.unreachable"),
 }
 
-UNKNOWN = Cause(O, True, "failure.unknown")
+UNKNOWN = Cause(FailureKind.ORIGIN, True, "failure.unknown")
 
 
 def cause(code: int, text: str) -> Cause:
-    """Return the meaning of an error code. `text`: aria2's message, because it has no code for a refused SFTP login
-    and for the dry run of a torrent."""
+    """Return the meaning of an error code.
+
+    `text` is aria2's message. It is needed because aria2 has no code for a refused SFTP login or for the dry run of a torrent.
+    """
     if code == UNKNOWN_ERROR and text.startswith("SSH authentication failure"):
         return CAUSES[LOGIN_FAILED]
     if code == UNKNOWN_ERROR and "BitTorrent download in dry-run" in text:
@@ -202,7 +214,7 @@ def needs_login(task: Task) -> bool:
 
 
 def login_host(task: Task) -> str | None:
-    """Return the other host that asks for the task's login, if that is why it failed."""
+    """Return the host that has asked for a login, if the task failed because that host is not the one in its link."""
     parsed = parse(last.message) if (last := final_failure(task)) else None
     if parsed and parsed[0] == "failure.redirected":
         parsed = parse(str(parsed[1].get("error")))
@@ -210,9 +222,10 @@ def login_host(task: Task) -> str | None:
 
 
 def counts_tries(task: Task, fetched: int = 0) -> bool:
-    """Return whether every failed attempt counts, as aria2's clients expect: they try another source only after an error.
+    """Return whether the task is retried as aria2 would: a few quick tries, even if the server is busy or unreachable.
 
-    A download that has bytes is worth waiting for, unless its client has set `max-tries`. `fetched`: by the running attempt.
+    This applies to tasks of aria2's clients, which try another source only after an error. But a download that already has
+    bytes is worth waiting for, unless its client has set `max-tries`. `fetched` is the bytes of the running attempt.
     """
     if not task.spec.from_rpc:
         return False
@@ -222,8 +235,8 @@ def counts_tries(task: Task, fetched: int = 0) -> bool:
 
 
 def connection_failure(task: Task) -> Failure | None:
-    """Return the task's last failure if it got no connection to its server, and so waits for it without using up attempts."""
-    # A torrent can go on with its peers alone.
+    """Return the task's last failure if the task now waits for an unreachable server without using up attempts; else None."""
+    # A torrent never waits for its server, because it can continue with its peers alone.
     if not task.failures or task.torrent or counts_tries(task):
         return None
     last = task.failures[-1]
@@ -245,15 +258,16 @@ def max_attempts(task: Task, settings: ClusterSettings) -> int:
 
 
 def not_found_left(task: Task) -> int | None:
-    """Return how many more answers of "not found" reach `max-file-not-found`; None without that option."""
+    """Return how many more "not found" answers it takes to reach the option `max-file-not-found`; None if that is not set."""
     limit = _client_option(task, "max-file-not-found")
     return limit - sum(f.code == NOT_FOUND for f in task.failures) if limit else None
 
 
 def try_options(task: Task) -> dict[str, str]:
-    """Return the options that keep aria2's own retries from multiplying those of a task that counts its tries.
+    """Return the options that limit aria2's own retries within one attempt, for a task for which `counts_tries` is true.
 
-    The first attempt may reconnect at once if its transfer breaks, because the link may work only once.
+    Otherwise aria2's retries would multiply those of the cluster. The first attempt may still reconnect at once if its transfer
+    breaks, because the link may work only once.
     """
     if not counts_tries(task):
         return {}
@@ -263,13 +277,18 @@ def try_options(task: Task) -> dict[str, str]:
 
 
 def _client_option(task: Task, name: str) -> int:
-    """Return an option for retries, or 0. For other tasks than those of aria2's clients, it applies within each attempt."""
+    """Return the number that an aria2 client has set for a retry option such as `max-tries`; 0 if none.
+
+    For other tasks the result is always 0, because aria2 applies their options within each attempt.
+    """
     return number_option(task.spec, name) if task.spec.from_rpc else 0
 
 
 def mirror_to_try(task: Task) -> str | None:
-    """Return the link to use alone after a wrong checksum: one of the mirrors may have another file, or mix up the parts that
-    several connections request. None if the task can use all of them."""
+    """Return the only link that the next attempt should use after a wrong checksum; None if it may use all links.
+
+    One of the mirrors may have another file, or may mix up the parts that several connections request.
+    """
     wrong = sum(failure.code == WRONG_CHECKSUM for failure in task.failures)
     urls = () if task.spec.document else task.spec.urls
     return urls[(wrong - 1) % len(urls)] if wrong and urls else None
@@ -280,7 +299,7 @@ def connection_options(task: Task) -> dict[str, str]:
     if mirror_to_try(task):
         return {"split": "1", "max-connection-per-server": "1"}
     if task.document and task.failures and task.failures[-1].code == CANNOT_RESUME:
-        # aria2 knows the sizes from the document, and so asks for ranges without testing whether the server has them.
+        # aria2 knows the file sizes from the document, and so asks for ranges without testing whether the server supports them.
         return {"split": "1"}
     return {"max-connection-per-server": "1"} if _had_range_mismatch(task) else {}
 
@@ -300,7 +319,8 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     if failure.kind is FailureKind.LOST:
         return False
     if counts_tries(task, failure.fetched):
-        if failure.message == "failure.undelivered":  # only the first such attempt has got further than the others
+        if failure.message == "failure.undelivered":
+            # The files were downloaded, but lost before their delivery. That is progress only the first time.
             return any(f.message == failure.message for f in task.failures)
         return failure.kind is FailureKind.CONTENT or not _advanced(task, failure, by=1)
     if failure.kind in SERVER_PROBLEMS:
@@ -309,44 +329,51 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
         return True
     if failure.code == RANGE_MISMATCH:
         return _had_range_mismatch(task)
-    earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # else the two could alternate forever
-    once = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
-    return not (once or _advanced(task, failure))
+    # Server problems are skipped here. Otherwise they could alternate with "cannot resume" forever, and nothing would count.
+    earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]
+    is_first_failed_resume = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
+    return not (is_first_failed_resume or _advanced(task, failure))
 
 
 def has_new_files(task: Task, fetched: int) -> bool:
-    """Return whether the attempt of a group has got further than all before it. Its files may be tiny, so any byte counts."""
+    """Return whether the task is a group whose attempt has `fetched` more bytes than any failed attempt before.
+
+    Its files may be tiny, so any byte counts.
+    """
     return task.listing is not None and fetched > max((f.fetched for f in task.failures), default=0)
 
 
 def _advanced(task: Task, failure: Failure, by: int = MIN_PROGRESS) -> bool:
+    """Return whether the failed attempt got at least `by` bytes further than all earlier ones. For a group, any byte counts."""
     if task.listing:
         return has_new_files(task, failure.fetched)
     return failure.fetched >= max((f.fetched for f in task.failures), default=0) + by
 
 
 def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:
-    """Return when the current server problem began (ms), or 0 for other kinds of failures."""
+    """Return when the task's server began to be busy or unreachable, in ms since the epoch; 0 for other kinds of failures."""
     if kind not in SERVER_PROBLEMS:
         return 0
     last = task.failures[-1] if task.failures else None
     if last is None or not last.since or fetched >= last.fetched + MIN_PROGRESS or has_new_files(task, fetched):
         return at
-    # After a long break, for example while the task was paused, the time starts again.
+    # After a long break, for example while the task was paused, the server's problem counts as a new one.
     longest_break = 2 * _to_ms(settings.max_retry_delay) + BACKOFF_RESET_MS
     return last.since if at <= max(task.not_before, last.at) + longest_break else at
 
 
 class RetryAt(NamedTuple):
-    """Retry, but not before this time (ms)."""
+    """The decision to retry a task."""
 
     not_before: int
+    """The earliest time of the next attempt, in ms since the epoch."""
 
 
 class GiveUp(NamedTuple):
-    """Fail the task; `reason` is a message for users."""
+    """The decision to fail a task."""
 
     reason: str
+    """The message for users."""
 
 
 def next_attempt(
@@ -359,70 +386,95 @@ def next_attempt(
     *,
     silent_ms: int = 0,
 ) -> RetryAt | GiveUp:
-    """Decide what follows `failure`, which is not yet in `task.failures`.
+    """Decide whether and when the task is retried after `failure`, which is not yet in `task.failures`.
 
-    `retry_after`: delay in ms that the origin asked for, 0 if none. `silent_ms`: how long the node had been silent
-    when the attempt was released. Every retry passes through here, so none starts without a delay.
+    `retry_after` is the delay in ms that the origin has asked for, or 0. `silent_ms` is how long the node had been silent when
+    its attempt was taken back. Every retry passes through here, so none starts without a delay.
     """
-    failures = (*task.failures, failure)
     if not retryable:
         return GiveUp(failure.message)
-    if failure.code == UNFINISHED and not failure.fetched and (seconds := _client_option(task, "bt-stop-timeout")):
-        return GiveUp(message("failure.dead_torrent", seconds=seconds))  # each retry would make its client wait again
-    if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
-        return GiveUp(failure.message)  # the retry has found no other node
-    if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
-        return GiveUp(failure.message)
-    if len(crashed := {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}) >= MAX_NODES:
-        attempts = [
-            message("failure.lost_attempt", reason=f.message, seconds=round(f.ran / 1000)) for f in crashed.values()
-        ]
-        return GiveUp(message("failure.nodes_lost", n=len(crashed), attempts=attempts))
-    if len(nodes := {f.node for f in failures if f.kind is FailureKind.NODE}) >= MAX_NODES:
-        return GiveUp(message("failure.on_nodes", n=len(nodes), error=failure.message))
-    mirrors = len(task.spec.urls) if failure.code == WRONG_CHECKSUM else 0
-    if sum(f.kind is FailureKind.CONTENT for f in failures) >= max(MAX_CONTENT_FAILURES, 1 + mirrors):
-        return GiveUp(message("failure.again", error=failure.message))
+    if give_up := _give_up_on_pattern(task, failure):
+        return give_up
     requested_delay = min(retry_after, MAX_RETRY_AFTER_MS) if failure.kind is FailureKind.THROTTLED else 0
     longest_wait = MAX_UNREACHABLE_MS if failure.kind is FailureKind.UNREACHABLE else MAX_OUTAGE_MS + requested_delay
     if failure.since and failure.at - failure.since >= longest_wait:
         hours = (failure.at - failure.since) // 3_600_000
         return GiveUp(message("failure.hours", hours=hours, error=failure.message))
     counts = counts_as_attempt(task, failure)
-    failed_attempts = task.failed_attempts + counts
+    failed_attempts = task.failed_attempts + 1 if counts else task.failed_attempts
     if counts and failed_attempts >= max_attempts(task, settings):
         repeated = message("failure.times", n=failed_attempts, error=failure.message)
         return GiveUp(failure.message if failed_attempts == 1 else repeated)
-    similar_failures = failed_attempts if counts else sum(f.kind is failure.kind for f in failures)
     if failure.kind is FailureKind.LOST:
         return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent_ms)))
-    if _advanced(task, failure):
-        similar_failures = 1
-    elif failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec):
-        # The delay grows for all tasks of the server together, unless answers of "busy" keep ending its `Outage`.
-        problems = [f.kind for f in failures if f.kind in SERVER_PROBLEMS and 0 < failure.since <= f.at]
-        similar_failures = len(problems) if FailureKind.THROTTLED in problems else 1
     wait = 1000 * _client_option(task, "retry-wait")
     if counts_tries(task, failure.fetched):
-        # Its client waits for the result, so the delay grows only beyond the usual number of tries.
+        # The aria2 client waits for the result, so the delay grows only beyond aria2's usual number of tries.
         wait = wait or backoff(max(1, failed_attempts - ARIA2_TRIES), jitter, settings)
     else:
-        wait = max(wait, backoff(similar_failures, jitter, settings))
+        wait = max(wait, backoff(_backoff_level(task, failure, counts=counts), jitter, settings))
     return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, wait))
+
+
+def _give_up_on_pattern(task: Task, failure: Failure) -> GiveUp | None:
+    """Return why the task fails if its failures, including this new one, show that more attempts would not help."""
+    failures = (*task.failures, failure)
+    if failure.code == UNFINISHED and not failure.fetched and (seconds := _client_option(task, "bt-stop-timeout")):
+        # The torrent got no data within the client's time limit. Each retry would make the client wait that long again.
+        return GiveUp(message("failure.dead_torrent", seconds=seconds))
+    if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
+        return GiveUp(
+            failure.message
+        )  # The same file system has refused the file twice, so no other node is available.
+    if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
+        return GiveUp(failure.message)
+    crashes_by_node = {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}
+    if len(crashes_by_node) >= MAX_NODES:
+        attempts = [
+            message("failure.lost_attempt", reason=crash.message, seconds=round(crash.ran / 1000))
+            for crash in crashes_by_node.values()
+        ]
+        return GiveUp(message("failure.nodes_lost", n=len(crashes_by_node), attempts=attempts))
+    failed_nodes = {f.node for f in failures if f.kind is FailureKind.NODE}
+    if len(failed_nodes) >= MAX_NODES:
+        return GiveUp(message("failure.on_nodes", n=len(failed_nodes), error=failure.message))
+    mirrors = len(task.spec.urls) if failure.code == WRONG_CHECKSUM else 0
+    if sum(f.kind is FailureKind.CONTENT for f in failures) >= max(MAX_CONTENT_FAILURES, 1 + mirrors):
+        return GiveUp(message("failure.again", error=failure.message))
+    return None
+
+
+def _backoff_level(task: Task, failure: Failure, *, counts: bool) -> int:
+    """Return the number of failures that the task's own retry delay is based on; 1 gives the shortest delay.
+
+    `counts` says whether this new failure counts towards `max_attempts`.
+    """
+    if _advanced(task, failure):
+        return 1
+    failures = (*task.failures, failure)
+    if failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec):
+        # The server's `Outage` has a growing delay for all its tasks, so the task usually needs none of its own. But each
+        # answer ends that outage, even "busy". So if the server is busy and unreachable in turn, the task's delay must grow.
+        problems = [f.kind for f in failures if f.kind in SERVER_PROBLEMS and 0 < failure.since <= f.at]
+        was_busy_meanwhile = FailureKind.THROTTLED in problems
+        return len(problems) if was_busy_meanwhile else 1
+    if counts:
+        return task.failed_attempts + 1
+    return sum(f.kind is failure.kind for f in failures)
 
 
 def backoff(failed_attempts: int, jitter: float, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:
     """Return the delay in ms after the n-th failure: exponential, capped, with ±50 % jitter."""
     delay = min(_to_ms(settings.max_retry_delay), _to_ms(settings.retry_delay) << min(failed_attempts - 1, 16))
-    factor = jitter if 0 <= jitter < 1 else 0.5  # from the log, so it may be NaN
+    factor = jitter if 0 <= jitter < 1 else 0.5  # The jitter comes from the log, so it may be anything, even NaN.
     return int(delay * (0.5 + factor))
 
 
 def longest_backoff(settings: ClusterSettings) -> int:
-    """Return the longest delay in ms, unless a server asks for more."""
+    """Return the longest retry delay in ms that the cluster chooses by itself. A server may ask for a longer one."""
     return max(MIN_DELAY_MS, _to_ms(settings.max_retry_delay) * 3 // 2)
 
 
 def _to_ms(seconds: float) -> int:
-    """Return the milliseconds, limited because the value comes from the log and may even be NaN."""
+    """Convert a delay from seconds to ms, with a limit, because the value comes from the log and may even be NaN."""
     return round(seconds * 1000) if 0 <= seconds <= MAX_RETRY_AFTER_MS / 1000 else MAX_RETRY_AFTER_MS

@@ -25,21 +25,24 @@ from ariacluster_node.state.history import Entry
 from ariacluster_node.state.origin_servers import Hold, Outage
 
 SCHEMA = 8
-"""New fields get defaults instead of a new schema, so that older snapshots stay readable; see `tests/fixtures`."""
+"""The version of the snapshot format.
+
+New fields get defaults instead of a new version, so that older snapshots stay readable; see `tests/fixtures`.
+"""
 
 ITEMS_PER_PART = 256
-"""Items per part: about 64 KB, 0.5 ms to encode and 1 ms to decode."""
+"""The most items in one part of a snapshot: about 64 KB, which take 0.5 ms to encode and 1 ms to decode."""
 
 T = TypeVar("T")
 
 
 class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
-    """Number of items of each kind, and the small fields. `events`: entries of the history; `last_event`: number of the
-    last one."""
+    """The first part of a snapshot: the small fields of `ClusterState`, and how many items of each kind follow."""
 
     schema: int
     next_seq: int
     tasks: int
+    """The number of tasks that follow. `recent_proposals` and `removed_ids` are such numbers, too."""
     recent_proposals: int
     removed_ids: int
     members: tuple[Member, ...]
@@ -50,11 +53,14 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     latest_submit_at: int
     term: int
     events: int
+    """The number of history entries that follow."""
     last_event: int
+    """The sequence number of the history's last entry."""
     successor: Membership | None = None
     outages: dict[str, dict[str, Outage]] = msgspec.field(default_factory=dict, name="absences")
     notified: dict[str, int] = {}
     days: int = 0
+    """The number of days of traffic statistics that follow."""
     latest_at: int = 0
     lock: Lock | None = None
     access_version: int = 0
@@ -64,23 +70,33 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
+    """A part of a snapshot with tasks, in the order of their submission."""
+
     rows: list[Task]
 
 
 class ProposalsPart(msgspec.Struct, frozen=True, tag="recent"):
+    """A part of a snapshot with the ids of recent proposals and their outcomes."""
+
     rows: list[tuple[str, tuple[Outcome, ...]]]
 
 
 class RemovedPart(msgspec.Struct, frozen=True, tag="removed"):
+    """A part of a snapshot with the ids of removed tasks."""
+
     rows: list[tuple[str, bool | str]]
-    """Ids with their `ClusterState.removed_ids`. Older snapshots have the id of a node in place of True."""
+    """Each id with whether its files must be deleted. Older snapshots have the id of a node in place of True."""
 
 
 class HistoryPart(msgspec.Struct, frozen=True, tag="happened"):
+    """A part of a snapshot with entries of the history, the oldest first."""
+
     rows: list[Entry]
 
 
 class UsagePart(msgspec.Struct, frozen=True, tag="usage"):
+    """A part of a snapshot with one day of traffic statistics."""
+
     rows: list[DayUsage]
 
 
@@ -88,7 +104,7 @@ Part = Head | TasksPart | ProposalsPart | RemovedPart | HistoryPart | UsagePart
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """Shallow copies of the state; the tasks in them are frozen."""
+    """A shallow copy of the replicated state at one moment. Its tasks are frozen, so a thread can read it safely."""
 
     next_seq: int
     tasks: dict[str, Task]
@@ -116,7 +132,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Fields that identify a task which cannot be decoded."""
+    """The few fields that are read from a task that cannot be decoded as a whole, to make a placeholder for it."""
 
     id: str
     seq: int
@@ -127,6 +143,8 @@ class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UnknownSchema(AriaClusterError):
+    """The snapshot has a format version that this release cannot read."""
+
     code, title = "unknown_schema", "Unsupported snapshot version"
 
 
@@ -187,7 +205,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         setting_owners=snapshot.setting_owners,
         removed_members=tuple(snapshot.removed_members.values()),
     )
-    # Tasks enter the state in the order of their seq and change in place, so the dict has that order by itself.
+    # The dict needs no sorting: tasks are inserted in the order of their seq, and a change keeps their place.
     for tasks in _batches(snapshot.tasks.values()):
         yield TasksPart(tasks)
     for remembered in _batches(snapshot.recent_proposals.items()):
@@ -196,13 +214,16 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         yield RemovedPart([*removed])
     for entries in _batches(snapshot.events):
         yield HistoryPart(entries)
-    for usage in snapshot.usage.values():  # a day can be as large as a part of the others
+    for usage in snapshot.usage.values():  # A single day of statistics can be as large as a whole part of tasks.
         yield UsagePart([usage])
 
 
 def restore(written: Iterable[Part]) -> ClusterState:
-    """Return the state that `parts` was made from. Raise `UnknownSchema` for another schema version, `ValueError` with
-    a sentence for users if parts are missing or out of order."""
+    """Build the state from the parts of a snapshot; the reverse of `parts`.
+
+    Raises `UnknownSchema` for another schema version, and `ValueError` with a sentence for users if parts are missing or out of
+    order.
+    """
     remaining = iter(written)
     head = next(remaining, None)
     if not isinstance(head, Head):
@@ -236,7 +257,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
                         raise ValueError(f"The snapshot is damaged: it contains download {task.id} twice.")
                     try:
                         check_indexable(task)
-                    except Exception:  # a bug: one task must not keep the node from starting
+                    except Exception:  # This is a bug, but one task must not keep the node from starting.
                         task = unreadable_task(task)
                     state.load(task)
             case ProposalsPart(remembered) if not any(proposal in state.recent_proposals for proposal, _ in remembered):
@@ -263,7 +284,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
 
 
 def unreadable_task(task: Task | TaskIdentity) -> Task:
-    """Return a failed task that replaces one that cannot be indexed; the same on every node."""
+    """Return a failed placeholder for a task that cannot be decoded or indexed. It is the same on every node."""
     return Task(
         id=task.id,
         spec=TaskSpec(urls=()),
@@ -282,6 +303,7 @@ def _continues(entries: list[Entry], known: deque[Entry]) -> bool:
 
 
 def unknown_schema(schema: object) -> UnknownSchema:
+    """Return the error for a snapshot with this unsupported format version."""
     return UnknownSchema(
         f"The snapshot has schema {schema!r}, but this version reads only {SCHEMA}. Use the version that wrote it."
     )

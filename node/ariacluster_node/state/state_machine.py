@@ -1,12 +1,11 @@
 """Apply proposals to the replicated state, with the same result on every node.
 
-`apply` never raises on an invalid command and never reads a clock: it returns refusals. The handlers are in
-`task_handlers`, `file_handlers` and `cluster_handlers`, the data in `cluster_state`, the
-events in `task_events`.
+`apply` never reads a clock, and returns a refusal for an invalid command instead of raising an error. The handlers of the
+commands are in `handlers/`, the data is in `cluster_state.py`, and `task_events.py` derives the events.
 
-A command takes effect completely or not at all. If it raises an exception, which is a bug, it is undone and refused;
-the other commands of its proposal still apply. Nothing called by `apply` may depend on the Python version, the locale
-or a library; tests/properties compares the results.
+A command takes effect completely or not at all. If it raises an exception, which is a bug, it is undone and refused; the other
+commands of its proposal still apply. Nothing called by `apply` may depend on the Python version, the locale or a library;
+tests/properties compares the results.
 """
 
 from collections.abc import Callable
@@ -36,7 +35,7 @@ FAULT = Refusal("internal", "refused.bug")
 """The outcome of a command that raised an exception: the same on every node, whatever was raised."""
 
 UNAUTHORIZED = Refusal("unauthorized", "auth.token_needed")
-"""The outcome of a write that a node accepted before it knew of the lock, a new password or a revocation."""
+"""The outcome of a command whose credential is invalid, because its node had missed a lock, new password or revocation."""
 
 TASK_HANDLERS = task_handlers.HANDLERS | file_handlers.HANDLERS
 """Handlers of the commands that need an existing task."""
@@ -49,18 +48,22 @@ HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     **merge_handlers.HANDLERS,
     **cluster_handlers.HANDLERS,
 }
+"""Handlers of the commands that need no existing task."""
 
 
 class ApplyResult(NamedTuple):
-    """Result of a proposal: an outcome per command, the task changes in order, and the new history entries. `faults`:
-    exceptions raised by commands, for this node's log."""
+    """The effects of applying one proposal."""
 
     outcomes: tuple[Outcome, ...]
+    """The outcome of each command, in order."""
     changes: tuple[Change, ...] = ()
+    """The changes of tasks, in order."""
     members_changed: bool = False
     settings_changed: bool = False
     events: tuple[Entry, ...] = ()
+    """The new entries of the history."""
     faults: tuple[Exception, ...] = ()
+    """The exceptions that commands have raised because of a bug, for this node's log file."""
 
 
 def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
@@ -83,25 +86,34 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     drop_oldest(state.recent_proposals, MAX_REMEMBERED_PROPOSALS)
     state.forget_old_removals()
     events = _append_history(state, at, proposal.requested_by, faults)
-    changed = state.members_changed, state.settings is not settings
-    return ApplyResult(outcomes, tuple(state.changes), *changed, events, tuple(faults))
+    return ApplyResult(
+        outcomes=outcomes,
+        changes=tuple(state.changes),
+        members_changed=state.members_changed,
+        settings_changed=state.settings is not settings,
+        events=events,
+        faults=tuple(faults),
+    )
 
 
 def _execute(state: ClusterState, command: Command, at: int, faults: list[Exception]) -> Outcome:
+    """Apply one command. If it raises an exception, undo its changes, add the exception to `faults`, and return `FAULT`."""
     if state.successor is not None:
         return Refusal("moved", "cluster.merging")
     before = state.mark()
     state.latest_at = max(state.latest_at, at)
     try:
         outcome = _dispatch(state, command, at)
-        if len(state.changes) > before.changes and (note := note_of(command, *state.changes[-1], state.members)):
+        has_changed_task = len(state.changes) > before.changes
+        if has_changed_task and (note := note_of(command, *state.changes[-1], state.members)):
             state.notes.append(note)
-        # A merge must have the same result in any order, and both of its tasks may have data.
-        if len(state.changes) > before.changes and not isinstance(command, ImportTask):
+        # Imported tasks skip these checks. A merge must give the same result in any order, and two imported tasks with the
+        # same torrent may both have partial data.
+        if has_changed_task and not isinstance(command, ImportTask):
             failure_handlers.reject_duplicate(state, *state.changes[-1], at)
             lock_handlers.review_restarts(state, state.changes[before.changes :], at)
     except MemoryError:
-        raise  # only this node is affected, so its state would diverge: it must stop
+        raise  # The node must stop: only it lacks memory, so refusing the command would make its state differ.
     except Exception as error:
         state.undo(before)
         faults.append(error)
@@ -110,17 +122,18 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
 
 
 def _dispatch(state: ClusterState, command: Any, at: int) -> Outcome:
+    """Call the handler of the command, after looking up its task if it needs one."""
     if type(command) in HANDLERS:
         return HANDLERS[type(command)](state, command, at)
-    is_fenced = isinstance(command, AttemptCommand)
-    task = state.current(command.task, command.attempt) if is_fenced else state.find(command.task)
+    needs_running_attempt = isinstance(command, AttemptCommand)
+    task = state.current(command.task, command.attempt) if needs_running_attempt else state.find(command.task)
     if isinstance(task, Refusal):
         return task
     return TASK_HANDLERS[type(command)](state, task, command, at)
 
 
 def _append_history(state: ClusterState, at: int, requested_by: str, faults: list[Exception]) -> tuple[Entry, ...]:
-    """Write the history of the proposal. If that raises an exception, the proposal has no history."""
+    """Add the proposal's events to the history, and return the new entries. After an exception, there are none."""
     try:
         return state.history.append(state.notes, at=at, requested_by=requested_by, node_name_of=state.name_of)
     except MemoryError:

@@ -21,27 +21,35 @@ from ariacluster_node.state.replica import Replica
 log = structlog.get_logger()
 
 MAX_MESSAGE_CHARS = 1_500
+"""The length at which the message of a failure is cut, so that its command fits into one log entry."""
 MAX_ARIA2_CHARS = 1_000
-"""Limits for the message of a failure and for the part of it that aria2 sent: the command must fit into one log entry."""
+"""The length at which aria2's own text within the message of a failure is cut."""
 
-FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 60.0
-"""Seconds until failed work is tried again. The pause doubles each time."""
+FIRST_PAUSE_S = 1.0
+"""Seconds until work that has failed is tried again. The pause doubles with each failure, up to `MAX_PAUSE_S`."""
+MAX_PAUSE_S = 60.0
+"""The longest pause, in seconds, before work that has failed is tried again."""
 
 
 class _Pause(NamedTuple):
-    """`until` is loop time. `attempt`: the task's attempt when the work failed. `in_history`: it has an event."""
+    """The backoff for one kind of work on one task, after that work has raised an error."""
 
     until: float
+    """When the pause ends, on the event loop's clock."""
     seconds: float
+    """The length of this pause."""
     attempt: int
+    """The task's attempt number when the work failed."""
     in_history: bool
+    """Whether the error already has an event in the history."""
 
 
 class TaskErrors:
-    """The errors of one service, which calls `report` after each round.
+    """Collects the unexpected errors that a service meets in its work on single tasks, and reports them to the cluster.
 
-    If `fails` returns True for the task, the error fails its attempt, so the usual rules for retries apply. Otherwise, as
-    after the task has ended, the error goes into the history, once.
+    The service calls `report` after each pass of its loop. If the function `fails` returns True for the task, the error fails
+    its attempt, so the usual rules for retries apply. Otherwise, for example after the task has ended, the error goes into the
+    history once.
     """
 
     def __init__(self, replica: Replica, fails: Callable[[Task], bool] = lambda _: False) -> None:
@@ -52,14 +60,14 @@ class TaskErrors:
 
     @contextmanager
     def guard(self, task_id: str, work: str = "plan") -> Iterator[None]:
-        """Record and suppress any error of the block."""
+        """Catch any exception in the `with` block, and `record` it as an error of this work on the task."""
         try:
             yield
         except Exception as error:
             self.record(task_id, work, error)
 
     def record(self, task_id: str, work: str, error: Exception) -> None:
-        """Log the error, pause the work, and prepare the report. Errors during the pause are repetitions."""
+        """Log the error, pause this work on the task, and queue a report. Further errors during the pause are ignored."""
         if self.is_paused(task_id, work):
             return
         task, before = self._replica.state.tasks.get(task_id), self._pauses.get((task_id, work))
@@ -75,15 +83,21 @@ class TaskErrors:
         self._pauses[task_id, work] = _Pause(loop_time() + seconds, seconds, task.attempt if task else 0, in_history)
 
     def is_paused(self, task_id: str, work: str) -> bool:
-        """Return whether the work has failed recently. A new attempt has had its delay, and must not wait in its slot."""
+        """Return whether this work on the task has failed recently, and must wait before it is tried again.
+
+        The pause doesn't apply to a new attempt, which has already had its retry delay, and would block a slot.
+        """
         if (pause := self._pauses.get((task_id, work))) is None or pause.until <= loop_time():
             return False
         task = self._replica.state.tasks.get(task_id)
         return not (task and task.attempt != pause.attempt and self._replica.is_assigned_here(task))
 
     async def propose(self, commands: Sequence[Command]) -> list[tuple[Command, Outcome]]:
-        """Commit commands about tasks, and return them with their outcomes. One that the log can't store is an error of its
-        task, and is left out. Raises the errors of `Replica.propose` that concern the cluster."""
+        """Commit commands about tasks, and return each with its outcome.
+
+        A command that the log can't store is recorded as an error of its task, and left out. Raises the errors of
+        `Replica.propose` that concern the whole cluster.
+        """
         try:
             return list(zip(commands, await self._replica.propose(commands), strict=True))
         except (Unavailable, UnknownOutcome, UnsupportedCommand):
@@ -96,7 +110,10 @@ class TaskErrors:
         return await self.propose(commands[:half]) + await self.propose(commands[half:])
 
     async def report(self) -> None:
-        """Write the recorded errors to the state. Raises like `propose`; work that fails again is reported again."""
+        """Propose the failed attempts and events that `record` has queued.
+
+        Raises like `propose`. The reports are then lost, but work that fails again is reported again.
+        """
         self._pauses = {key: pause for key, pause in self._pauses.items() if pause.until + MAX_PAUSE_S > loop_time()}
         reports, self._reports = self._reports, []
         if reports:
@@ -105,7 +122,7 @@ class TaskErrors:
     def _fail_attempt(self, task: Task, reason: str) -> list[Command]:
         if task.assigned_to:
             return [attempt_failed(task, 0, reason, at_fault=True)]
-        # Only an attempt can fail. `transfer` keeps the partial data where it is.
+        # Only a running attempt can fail, so the task is assigned first. With `transfer`, its partial data stays in use.
         task = msgspec.structs.replace(task, attempt=task.attempt + 1)
         assignment = Assign(task.id, task.attempt, self._replica.node_id, "", transfer=True)
         return [assignment, attempt_failed(task, 0, reason, at_fault=True)]
@@ -122,11 +139,14 @@ def attempt_failed(
     fetched: int = 0,
     permanent: bool = False,
 ) -> Fail:
-    """Build the `Fail` command for an attempt.
+    """Build the `Fail` command for the task's current attempt, with the secrets removed from `reason`.
 
-    `kind` overrides the cause derived from `code`; `at_fault` blames this node whatever the code. `retry_after` in ms,
-    `fetched` in bytes. `permanent`: see `Fail`.
+    `kind` overrides the cause that follows from `code`, and `at_fault` blames this node whatever the code. `retry_after` (ms),
+    `fetched` (bytes) and `permanent` are the fields of `Fail`.
     """
-    kind = FailureKind.NODE if at_fault or code == retry.IO_ERROR else kind or retry.cause(code, reason).kind
+    if at_fault or code == retry.IO_ERROR:
+        kind = FailureKind.NODE
+    elif kind is None:
+        kind = retry.cause(code, reason).kind
     reason, jitter = shorten(redact_message(reason), MAX_MESSAGE_CHARS), secrets.randbelow(1000) / 1000
     return Fail(task.id, task.attempt, kind, code, reason, jitter, retry_after, fetched, permanent)

@@ -69,19 +69,18 @@ NODE_KINDS = frozenset(
         Kind.TASK_MOVED,
     }
 )
-"""Kinds whose entries name the node."""
+"""The kinds of task events whose history entries name the node."""
 
 
 def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind | None:
-    """Return the kind of event that `command` caused by changing the task `before` to `after`; None if it is not worth
-    an entry."""
+    """Return the kind of event for a command that has changed a task from `before` to `after`; None if it needs no entry."""
     if isinstance(command, ImportTask):
         if command.replaces is None or after is None or (before and before.state is after.state):
             return None
         return KIND_BY_STATE.get(after.state, None if before else Kind.TASK_SUBMITTED)
     if before and after is None:
         return Kind.TASK_REMOVED
-    if before and after and after.state is TaskState.COMPLETED is not before.state:
+    if before and after and after.state is TaskState.COMPLETED and before.state is not TaskState.COMPLETED:
         return Kind.TASK_COMPLETED
     if isinstance(command, Cancel) and after and after.state is TaskState.COMPLETED:
         return None
@@ -97,7 +96,7 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
             return Kind.TASK_PAUSED
         case Fail() | FinishDelivery() | Release() if after is not None and after.state is TaskState.FAILED:
             return Kind.TASK_FAILED
-        case ReportCopy() if before and after and after.state is TaskState.FAILED is not before.state:
+        case ReportCopy() if before and after and after.state is TaskState.FAILED and before.state is not after.state:
             return Kind.TASK_FAILED
         case Fail():
             return Kind.TASK_ATTEMPT_FAILED
@@ -111,7 +110,10 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
 
 
 def _repeats_outage(kind: Kind, task: Task) -> bool:
-    """Return whether the event only comes from testing a server that is known to be unreachable. That may go on for days."""
+    """Return whether the event comes only from retrying a server that is known to be unreachable.
+
+    Such retries may go on for days, so they stay out of the history.
+    """
     if (failure := connection_failure(task)) is None:
         return False
     if kind is Kind.TASK_ATTEMPT_FAILED:
@@ -128,14 +130,14 @@ def note_of(command: Command, before: Task | None, after: Task | None, members: 
     assert task is not None
     if _repeats_outage(kind, task):
         return None
-    # The mirror runs its download again for each file that a program asks for, and that program gets the outcome.
+    # The Hugging Face mirror reruns its group for each requested file, which would flood the history. The program that has
+    # asked for the file learns the outcome anyway.
     if task.is_mirrored and kind not in (Kind.TASK_SUBMITTED, Kind.TASK_REMOVED):
         return None
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec
-        return Note(
-            kind, task, detail=", ".join(n for n in new.__struct_fields__ if getattr(old, n) != getattr(new, n))
-        )
+        changed = [name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)]
+        return Note(kind, task, detail=", ".join(changed))
     if kind is Kind.TASK_RESTARTED and before:
         return Note(kind, task, node=before.data_node or "")
     if kind not in NODE_KINDS:

@@ -1,6 +1,6 @@
-"""Bytes per day by node, tag and uplink for a year, and the monthly data caps of uplinks.
+"""Count the transferred bytes per day by node, tag and uplink for a year, and parse the monthly data caps of uplinks.
 
-Nodes with the same tag `uplink=NAME` share an internet connection, and so do all nodes without this tag.
+An uplink is an internet connection. Nodes with the same tag `uplink=NAME` share one, and so do all nodes without this tag.
 """
 
 from collections import Counter
@@ -12,19 +12,20 @@ from ariacluster.protocol.cluster_resources import DayUsage
 from ariacluster.units import parse_size
 
 MAX_DAYS = 366
+"""The number of days that the statistics keep. This and the following limits bound their size, whatever nodes report."""
 MAX_NAMES = 64
 MAX_NAME_CHARS = 64
 MAX_BYTES = 2**53
-"""These limits bound the size of the statistics, whatever nodes report."""
+"""The largest value of a counter."""
 
 OTHERS = ""
-"""Stands for all further nodes, tags or uplinks of a day that has `MAX_NAMES` already."""
+"""The name under which further nodes, tags or uplinks are counted once a day has `MAX_NAMES` of them."""
 
 DEFAULT_UPLINK = "default"
 
 
 def add_usage(days: Mapping[str, DayUsage], more: DayUsage) -> dict[str, DayUsage]:
-    """Return the latest days in order, with these bytes added."""
+    """Return the statistics with the bytes of `more` added to its day, sorted by day and cut to the latest `MAX_DAYS`."""
     day = more.day[: len("YYYY-MM-DD")]
     known = days.get(day, DayUsage(day=day))
     total = DayUsage(
@@ -37,7 +38,7 @@ def add_usage(days: Mapping[str, DayUsage], more: DayUsage) -> dict[str, DayUsag
 
 
 def merge_usage(days: Mapping[str, DayUsage], other: DayUsage) -> dict[str, DayUsage]:
-    """Like `add_usage`, but keep the larger of two numbers."""
+    """Return the statistics with another cluster's day merged in. Where both have a number, the larger one is kept."""
     known = days.get(other.day, DayUsage(day=other.day))
     missing = DayUsage(
         day=other.day,
@@ -49,7 +50,7 @@ def merge_usage(days: Mapping[str, DayUsage], other: DayUsage) -> dict[str, DayU
 
 
 def add_counts(known: Mapping[str, int], more: Mapping[str, int]) -> dict[str, int]:
-    """Return the sums by name, within the limits."""
+    """Return the sum of two tables of bytes by name. Names beyond `MAX_NAMES` are counted as `OTHERS`."""
     total = dict(known)
     for name, count in sorted(more.items()):
         key = name[:MAX_NAME_CHARS]
@@ -61,6 +62,7 @@ def add_counts(known: Mapping[str, int], more: Mapping[str, int]) -> dict[str, i
 
 
 def uplink_of(member: Member) -> str:
+    """Return the name of the node's internet connection: its tag `uplink`, or `DEFAULT_UPLINK`."""
     return member.tags.get("uplink", "")[:MAX_NAME_CHARS] or DEFAULT_UPLINK
 
 

@@ -117,9 +117,9 @@ def derived(state: ClusterState) -> dict[str, object]:
         "delayed": list(queue._delayed),
         "lines": {
             requirements: {o: list(line) for o, line in group.lines.items()}
-            for requirements, group in queue.groups.items()
+            for requirements, group in queue.buckets.items()
         },
-        "heads": {requirements: list(group.heads.items()) for requirements, group in queue.groups.items()},
+        "heads": {requirements: list(group.heads.items()) for requirements, group in queue.buckets.items()},
     }
 
 
@@ -157,10 +157,10 @@ def _check_queue(state: ClusterState) -> None:
             lines.setdefault(servers(row.spec), []).append((row.queue_position, row.seq, row.id))
     found = {
         requirements: {key: list(line) for key, line in group.lines.items()}
-        for requirements, group in queue.groups.items()
+        for requirements, group in queue.buckets.items()
     }
     assert found == expected
-    for requirements, group in queue.groups.items():
+    for requirements, group in queue.buckets.items():
         heads = sorted((line[0], key) for key, line in expected[requirements].items())
         assert list(group.heads.items()) == heads, "the first of each line, in their order"
     assert queue.next_due() == (min(delayed)[0] if delayed else None)

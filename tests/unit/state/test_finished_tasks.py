@@ -9,7 +9,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Seeding, Task, TaskState
 from ariacluster.domain.task_spec import GroupSpec, TaskSpec
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
-from ariacluster_node.state import cluster_state
+from ariacluster_node.state import finished_tasks
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
@@ -148,5 +148,5 @@ def test_large_excess_is_removed_in_batches() -> None:
 def test_decision_looks_at_no_task_if_all_must_stay(monkeypatch: pytest.MonkeyPatch) -> None:
     state = state_with(*KEPT.values())
     monkeypatch.delattr(state, "tasks")
-    monkeypatch.delattr(cluster_state, "_is_in_use")
+    monkeypatch.delattr(finished_tasks, "_is_in_use")
     assert list(state.finished.expired(1, [ANN.folder], NOW)) == []

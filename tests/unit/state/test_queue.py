@@ -54,7 +54,7 @@ def met(queue: PendingQueue, now: int = 0) -> list[str]:
 def lines(queue: PendingQueue) -> dict[Requirements, dict[tuple[str, ...], list[str]]]:
     return {
         requirements: {origins: [task_id for *_, task_id in line] for origins, line in group.lines.items()}
-        for requirements, group in queue.groups.items()
+        for requirements, group in queue.buckets.items()
     }
 
 
@@ -131,7 +131,7 @@ def test_group_that_fits_no_node_is_skipped_entirely() -> None:
     for place in walk:
         seen.append(place.task_id)
         if place.requirements.tags:
-            walk.skip_group(place.requirements)
+            walk.skip_bucket(place.requirements)
     assert seen == ["t1", "t2", "t5"]
 
 
@@ -142,7 +142,7 @@ def test_group_can_be_skipped_while_visiting_another() -> None:
     seen = []
     for place in walk:
         seen.append(place.task_id)
-        walk.skip_group(requirements_of(task(9, tags=GPU)))
+        walk.skip_bucket(requirements_of(task(9, tags=GPU)))
     assert seen == ["t1", "t3"]
 
 
@@ -160,7 +160,7 @@ def test_blocked_origin_skips_only_its_line() -> None:
 def test_head_is_updated_on_add_and_remove() -> None:
     first, second, third = task(1), task(2), task(3, urls=TWO)
     queue = queue_of(second, third, first)
-    [group] = queue.groups.values()
+    [group] = queue.buckets.values()
     assert [queue_key[2] for queue_key in group.heads] == ["t1", "t3"]
     queue.discard(first)
     assert [queue_key[2] for queue_key in group.heads] == ["t2", "t3"]
@@ -170,7 +170,7 @@ def test_head_is_updated_on_add_and_remove() -> None:
     assert met(queue) == ["t1", "t3"]
     queue.discard(third)
     queue.discard(first)
-    assert (queue.groups, len(queue), met(queue)) == ({}, 0, [])
+    assert (queue.buckets, len(queue), met(queue)) == ({}, 0, [])
 
 
 def test_delayed_task_enters_its_line_when_due() -> None:
@@ -211,4 +211,4 @@ def test_removing_an_unknown_task_does_nothing() -> None:
 def test_nothing_is_left_after_clearing() -> None:
     queue = queue_of(task(1), task(2, tags=GPU), task(3, not_before=500))
     queue.clear()
-    assert (len(queue), queue.groups, queue.next_due(), met(queue, 1000)) == (0, {}, None, [])
+    assert (len(queue), queue.buckets, queue.next_due(), met(queue, 1000)) == (0, {}, None, [])

@@ -1,8 +1,12 @@
-"""Commands: the only way to change the replicated state.
+"""The definitions of the commands, which are the only way to change the replicated state. `state/handlers/` applies them.
 
-Clock readings and random values are taken before a command is proposed and are part of it. A `Proposal` is one log
-entry: its commands are applied in order, each with its own outcome. The proposal id makes it idempotent: proposed
-twice, it changes the state once and has the same outcomes.
+Entry point: import any command from this package. `Command` lists them all.
+
+Invariants:
+- Clock readings and random values are taken before a command is proposed, and are part of the command.
+- A `Proposal` is one log entry. Its commands are applied in order, each with its own outcome.
+- A proposal that enters the log twice changes the state once, because its id is remembered.
+- In all commands, `task` is the id of a task, `node` the id of a member, and `folder` the id of a download folder.
 """
 
 from collections.abc import Iterable
@@ -123,9 +127,13 @@ Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | Expire | RecordShare | RevokeLinks
     | UpdateSettings | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | Redirect
 )  # fmt: skip
+"""Any command that the log accepts."""
 
 OLDEST_COMMAND_VERSION = 2
-"""Older nodes have a task for each file of a group, and can't be in one cluster with this program."""
+"""The lowest command version that a node must have to be in one cluster with this program.
+
+Older nodes keep a separate task for each file of a group.
+"""
 
 COMMAND_VERSION = 2
 """Newest command version that this program understands. Version 2 is that of the first release.
@@ -135,7 +143,7 @@ struct inside one. The command is refused until all members understand it.
 """
 
 COMMAND_SINCE: dict[type, int] = {}
-"""The version that introduced a command; 1 if it is not listed."""
+"""The command version that introduced each command class; 1 if the class is not listed."""
 
 
 def required_version(commands: Iterable[Command]) -> int:
@@ -144,35 +152,39 @@ def required_version(commands: Iterable[Command]) -> int:
 
 
 class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """One log entry.
-
-    `at`: the proposer's clock (ms since the epoch). `node`: its node id. `requested_by`: the client that asked for the
-    change, empty if the cluster itself did. `version`: the command version that a node must understand to apply the
-    entry. `credential`: that of the client; all commands are refused unless the lock `accepts` it.
-    """
+    """One entry of the Raft log: commands, with the time and the sender of the request."""
 
     id: str
+    """A random id, by which a proposal that enters the log twice is applied only once."""
     at: int
+    """The time on the proposing node's clock, in ms since the epoch."""
     node: str
+    """The id of the proposing node."""
     commands: tuple[Command, ...]
     version: int = 1
+    """The command version that a node must understand to apply the entry."""
     requested_by: str = ""
+    """The API client that asked for the change; empty if the cluster acted by itself."""
     credential: bytes | None = None
+    """The API client's credential. All commands are refused unless the cluster's lock `accepts` it."""
     is_anonymous: bool = False
-    """The client has used an open node without showing that it is an owner."""
+    """Whether the client has used a node without a password, and has not shown that it is an owner."""
     is_untrusted: bool = False
-    """The client is neither an owner nor `admin`. Unlike `is_anonymous`, this includes a token with a smaller scope."""
+    """Whether the client is neither an owner nor `admin`. Unlike `is_anonymous`, this includes tokens with fewer rights."""
 
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The reason why a command changed nothing; the same on every node. `code` is an error code (`errors`), `task` the
-    conflicting task and `field` the invalid input, if any."""
+    """The reason why a command changed nothing. It is the same on every node."""
 
     code: str
+    """An error code from `domain/errors.py`, such as `conflict`."""
     detail: str
+    """The message for the user; see `ariacluster.messages`."""
     task: str = ""
+    """The id of the other task with which the command conflicts, if any."""
     field: str = ""
+    """The name of the input field that is invalid, if any."""
 
 
 Outcome = Refusal | None
-"""None: the command took effect, now or earlier."""
+"""The result of one command: a `Refusal`, or None if the command took effect, now or earlier."""

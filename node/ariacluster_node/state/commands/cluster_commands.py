@@ -9,34 +9,39 @@ from ariacluster_node.peers.access import Lock
 
 
 class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
-    """Replace the lock; None opens the cluster. Refused unless the state's `access_version` is `expected_version`, so that no
-    concurrent change is lost and no member slips in. A new password ends all invitations."""
+    """Replace the cluster's lock, which holds its password and tokens. A new password ends all invitations."""
 
     lock: Lock | None
+    """The new lock; None opens the cluster."""
     expected_version: int
+    """The `access_version` that the change is based on.
+
+    With another version the command is refused, so that no concurrent change is lost and no node joins unnoticed.
+    """
     expected_notify: str | None = None
-    """Only in older logs, where it takes the place of `expected_review`."""
+    """The predecessor of `expected_review`, which occurs only in older logs."""
     expected_review: int | None = None
-    """The `review_hash` of the settings that the owner has seen. With it, the command also undoes what strangers may have
-    left behind. None if only the password or a token changes."""
+    """The `review_hash` of the settings that the owner has seen before locking; None if only a password or token changes.
+
+    If it is set, the command also resets the settings and pauses the risky tasks that strangers may have left behind.
+    """
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
-    """Add an invitation with this `join_key`, until `expires_at` (ms since the epoch)."""
+    """Add an invitation with which one node can join the cluster."""
 
     key: bytes
+    """The `join_key` of the invitation's code."""
     expires_at: int
+    """When the invitation expires, in ms since the epoch."""
 
 
 class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
-    """Replace the cluster settings.
-
-    `expected_hash`: `settings_hash` of the settings that the change is based on, so that concurrent changes are not
-    lost; 0 matches any.
-    """
+    """Replace the cluster settings."""
 
     settings: ClusterSettings
     expected_hash: int = 0
+    """The `settings_hash` of the settings that the change is based on, which detects a concurrent change; 0 matches any."""
     owners: dict[str, str] = {}
     """The new entries of `ClusterState.setting_owners`. Other settings that the command changes have no owner afterwards."""
 
@@ -48,12 +53,16 @@ class RecordUsage(msgspec.Struct, frozen=True, tag="record_usage"):
 
 
 class MarkNotified(msgspec.Struct, frozen=True, tag="mark_notified"):
-    """Record that `target` gets the events up to number `seq`. Refused unless its last one was `expected`, so that two
-    leaders can't both send them."""
+    """Record up to which event a notification target is notified."""
 
     target: str
     expected: int
+    """The number of the last event that the target got before.
+
+    The command is refused if the state has another number, so that two leaders can't both send the same events.
+    """
     seq: int
+    """The number of the last event that is sent now."""
 
 
 class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
@@ -64,17 +73,19 @@ class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
 
 
 class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
-    """Record in the history what `node` noticed `age_ms` ago. `task`: the task concerned, if any."""
+    """Add an event to the history for something that a node has noticed."""
 
     kind: Kind
     node: str
     detail: str = ""
     age_ms: int = 0
+    """How long ago the incident happened."""
     task: str = ""
+    """The id of the task concerned, if any."""
 
 
 class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
-    """Correct the deadlines that were set at a later time than that of this proposal; see `check_deadlines`.
-    `longest_delay_ms`: of the cluster's own retries."""
+    """Bring deadlines forward that were set while a clock was ahead of this proposal's time; see `check_deadlines`."""
 
     longest_delay_ms: int
+    """The longest retry delay that the cluster chooses by itself. A longer delay was requested by a server, and is kept."""

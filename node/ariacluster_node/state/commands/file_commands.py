@@ -10,91 +10,108 @@ from ariacluster.domain.task import (
 
 
 class Remove(msgspec.Struct, frozen=True, tag="remove"):
-    """Delete the task, whatever its state. `data`: all nodes also delete its files, once they are online."""
+    """Delete a task from the list, whatever its state."""
 
     task: str
     data: bool = False
+    """Whether all nodes also delete the task's files. A node that is offline does so when it is back."""
 
 
 class Dismiss(msgspec.Struct, frozen=True, tag="dismiss"):
-    """Remove a task that has ended. If its files still need it (`has_duties`), only hide it from aria2 clients; the leader
-    dismisses it again when they don't."""
+    """Clear an ended task from the list of aria2 clients.
+
+    The task is removed, unless its files still need it, for example for a move or a share link (`has_duties`). It is then only
+    hidden from aria2 clients, and the leader dismisses it again later.
+    """
 
     task: str
 
 
 class Expire(msgspec.Struct, frozen=True, tag="expire"):
-    """Remove a finished task that exceeds the setting `keep_finished`; its files stay. Refused if the task must stay by now,
-    for example because a user has retried or shared it."""
+    """Remove a finished task because there are more than the setting `keep_finished` allows. Its files stay.
+
+    The command is refused if the task must stay by now, for example because a user has retried or shared it.
+    """
 
     task: str
 
 
 class Verify(msgspec.Struct, frozen=True, tag="verify"):
-    """Have every copy of the task compared with its digests."""
+    """Ask every node that has files of the task to check them against their stored digests."""
 
     task: str
 
 
 class WantCopy(msgspec.Struct, frozen=True, tag="want_copy"):
-    """Give `folder` the job to get the files, or to check and repair those that it has. `replaces`: see `Copy`."""
+    """Tell a download folder to fetch the files of a task, or to check and repair those that it has."""
 
     task: str
     folder: str
     job: CopyJob
+    """Why the folder must get the files."""
     replaces: str = ""
+    """For a move: the folder whose copy is deleted once this one is complete."""
 
 
 class CancelCopy(msgspec.Struct, frozen=True, tag="cancel_copy"):
-    """End the job of `folder`, if it is still this one."""
+    """Tell a download folder to stop fetching the files of a task."""
 
     task: str
     folder: str
     job: CopyJob
+    """The job to end. If the folder has another job by now, nothing changes."""
 
 
 class ReportCopy(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="report_copy"):
-    """Record what a node has found of `manifest` in its folder. `expected`: the `copy_hash` from before it looked.
+    """Record the condition in which a node has found a task's files in its download folder.
 
-    `state`: `WANTED` if the folder has nothing. `arrived`: the job is done. `verified`: all bytes were read. Other fields as in
-    `Copy`.
+    The fields without a description are copied to the fields of the same name in `Copy`.
     """
 
     task: str
     folder: str
     manifest: str
+    """The id of the manifest that the node has checked. The report is refused if the task has another result by now."""
     expected: int
+    """The `copy_hash` of the copy before the node looked. The report is refused if the copy has changed since."""
     state: CopyState
+    """The state that the node has found; `WANTED` if the folder has none of the files."""
     paths: dict[int, str] | None = None
     damage: str = ""
     lost_files: tuple[int, ...] = ()
     error: str = ""
     arrived: bool = False
+    """Whether the folder has finished its job of fetching or repairing the files."""
     verified: bool = False
+    """Whether the node has read and checked all bytes."""
     kept: KeptFiles | None = None
 
 
 class DropCopy(msgspec.Struct, frozen=True, tag="drop_copy"):
-    """Ask for permission to delete a surplus copy. `kept`: the folders whose copies the node has just had checked."""
+    """Ask the cluster for permission to delete a temporary (`surplus`) copy."""
 
     task: str
     folder: str
     kept: tuple[str, ...]
+    """The other folders whose copies were just confirmed to be intact."""
 
 
 class FinishDelivery(msgspec.Struct, frozen=True, tag="finish_delivery"):
-    """Complete the delivery if the files have reached all targets that are still reachable. If no copy is left to deliver,
-    fail the attempt."""
+    """Complete a delivering task if its files have reached all targets that are still reachable.
+
+    If no copy is left that could be delivered, the attempt fails instead.
+    """
 
     task: str
 
 
 class UseOrigin(msgspec.Struct, frozen=True, tag="use_origin"):
-    """The attempt cannot copy the file from another task, so the next one downloads it. `message` says why."""
+    """End an attempt that cannot copy its file from another task, so that the next attempt downloads it from the server."""
 
     task: str
     attempt: int
     message: str
+    """The reason, as a message for users."""
 
 
 class RecordShare(msgspec.Struct, frozen=True, tag="record_share"):

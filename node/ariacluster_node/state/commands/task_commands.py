@@ -13,65 +13,76 @@ from ariacluster.domain.task_spec import Document, TaskSpec
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):
-    """Add a task. The same id with the same spec changes nothing; with another spec the command is refused.
+    """Add a task.
 
-    `paused`: the task waits until it is resumed. `reject_duplicate`: refuse it if another task that has neither failed nor
-    been canceled downloads the same file; if only other nodes have that file, the task may copy it.
+    If the id exists with the same spec, nothing changes. If it exists with another spec, the command is refused.
     """
 
     task: str
     spec: TaskSpec
     paused: bool = False
+    """Whether the task waits until a user resumes it."""
     reject_duplicate: bool = False
+    """Whether to refuse the task if another one, neither failed nor canceled, downloads the same file.
+
+    If the file is finished, but not on the nodes that the new task asks for, the new task is accepted and may copy it.
+    """
     request_hash: int = 0
-    """Identifies a request that may be repeated, also after the task was edited; 0 for others."""
+    """A hash of the client's request, which recognizes a repetition even after the task was edited; 0 if not needed."""
     resolve_delivery: bool = False
-    """For tasks of users: without `deliver_to`, the settings decide; with one that matches no node, the task is refused."""
+    """Whether a missing `deliver_to` is filled in from the settings, and one that matches no node is refused.
+
+    This is set for the tasks that users add.
+    """
 
 
 class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
-    """Record the file size in bytes (0: unknown) and the validator (ETag or Last-Modified) that the origin reported.
-
-    `links_hash` identifies the links that were requested (`hash_links`), because the task may have new ones by now; 0
-    matches any. `document`: the Metalink behind the links, whose content is already being downloaded.
-    """
+    """Record the size and version of a task's file, as its origin server has reported them."""
 
     task: str
     size: int = 0
+    """The size of the file in bytes; 0 if unknown."""
     validator: str = ""
+    """The ETag or Last-Modified header of the response."""
     links_hash: int = 0
+    """The `hash_links` of the links that were requested, because the task may have new links by now; 0 matches any."""
     document: Document | None = None
+    """The Metalink that the task's link has led to, if the files that it lists are already being downloaded."""
 
 
 class RecordDocument(msgspec.Struct, frozen=True, tag="record_document"):
-    """The task's link has led to `document`, which a majority has stored. The node waits for this command before it starts
-    the content. With `pause-metadata`, the first one pauses the task. `metadata`: see `Task`. `size`: bytes of the
-    selected files, 0 if unknown."""
+    """Record the torrent or Metalink that a task's link has led to.
+
+    A majority has stored the document. The node waits for this command before it downloads the content. With the option
+    `pause-metadata`, the first such command pauses the task.
+    """
 
     task: str
     attempt: int
     document: Document
     metadata: FileEntry
+    """The name and size of the torrent file; see `Task.metadata`."""
     size: int = 0
+    """The bytes of the files that are selected for download; 0 if unknown."""
 
 
 class Assign(msgspec.Struct, frozen=True, tag="assign"):
-    """Assign a pending task to `node`. `attempt` must be the next attempt number.
-
-    `transfer`: the node first fetches the partial data from the node that has it; otherwise that data is discarded.
-    """
+    """Assign a pending task to a node."""
 
     task: str
     attempt: int
+    """The number of the new attempt. It must be one more than the task's last."""
     node: str
     reason: str
+    """A message for users that says why this node was chosen."""
     connections: int = 0
+    """The most connections that the attempt may open to each origin server; 0 for no limit."""
     transfer: bool = False
+    """Whether the node first fetches the partial data from the node that has it, instead of starting from zero."""
 
 
 class Move(msgspec.Struct, frozen=True, tag="move"):
-    """Reassign a task to `node` in one step; fields as in `Assign`. `only_if_idle`: refuse once the current node has
-    started the download."""
+    """Take a task from its current node, and assign it to another node in one step. The fields are as in `Assign`."""
 
     task: str
     attempt: int
@@ -80,52 +91,57 @@ class Move(msgspec.Struct, frozen=True, tag="move"):
     connections: int = 0
     transfer: bool = False
     only_if_idle: bool = False
+    """Whether to refuse the move if the current node has already started the download."""
 
 
 class HandoffDone(msgspec.Struct, frozen=True, tag="handoff_done"):
-    """The node of this attempt has fetched the partial data from the previous node, or gave up and starts from zero."""
+    """Record that the attempt's node has fetched the partial data from the previous node, or has given up on that data."""
 
     task: str
     attempt: int
 
 
 class Start(msgspec.Struct, frozen=True, tag="start"):
-    """aria2 started the download. `size` in bytes, 0 if unknown."""
+    """Record that aria2 has started the download."""
 
     task: str
     attempt: int
     size: int = 0
+    """The size of the download in bytes; 0 if unknown."""
 
 
 class SetCheckpoint(msgspec.Struct, frozen=True, tag="set_checkpoint"):
-    """Record the progress of the partial data on `node`, also after its attempt has ended. `size`: as in `Start`."""
+    """Record how far the partial download on `node` has got. This is accepted even after its attempt has ended."""
 
     task: str
     node: str
     checkpoint: Checkpoint
     size: int = 0
+    """The size of the whole download in bytes; 0 if unknown."""
 
 
 class Complete(msgspec.Struct, frozen=True, tag="complete"):
-    """The node has downloaded, verified and published all files. `validator`: of the response that it saved. `copy`:
-    their folder and paths; by default, the folder that the node has registered. `files_hash`: of the spec for which they
-    were published, because it may have been edited since; 0 fits any. `is_seeding`: see `will_seed`. `uploaded`: bytes so
-    far."""
+    """Record that the task's node has downloaded and verified all files, and moved them into its download folder."""
 
     task: str
     attempt: int
     result: Result
     validator: str = ""
+    """The ETag or Last-Modified header of the response that was saved."""
     copy: Copy | None = None
+    """The folder and the paths of the files; None for the download folder that the node has registered."""
     files_hash: int = 0
+    """The `files_hash` of the spec that the node has followed, because a user may have edited it since; 0 matches any."""
     is_seeding: bool = False
+    """Whether aria2 goes on seeding the torrent; see `will_seed`."""
     uploaded: int = 0
+    """The bytes of a torrent that were uploaded so far."""
 
 
 class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
-    """`node` has published all files for an attempt that was superseded, for example during a partition.
+    """Complete a task with the files of an attempt that a later attempt has replaced, for example during a partition.
 
-    The files complete the task, and the current attempt is stopped.
+    The current attempt is stopped. `node` has the files, and the other fields are as in `Complete`.
     """
 
     task: str
@@ -137,75 +153,90 @@ class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The consequences of a failed attempt; see `failure_handlers`. Without a verdict, each node applies its own rules.
+    """The consequences of a failed attempt, as the proposing node has decided them; see `failure_handlers`.
 
-    `give_up`: why the task fails; None: it is retried after `delay_ms`. `origin_delays_ms`: pause for each of its origins.
-    `counts`: towards `max_attempts`. `discard`: the partial data is useless. `clears_crashes`: the task did not cause
-    earlier crashes. `since`: see `Failure`. `names_host`: the message says which host is at fault, so the tasks that wait
-    for the same origins show it, too. `is_throttled`: the server has asked for fewer requests.
+    If a command has no verdict, each node applies the retry rules of its own release.
     """
 
     give_up: str | None = None
+    """The message that says why the task fails; None if it is retried."""
     delay_ms: int = 0
+    """How long the task waits before it is retried."""
     origin_delays_ms: tuple[int, ...] = ()
+    """How long to stay away from each of the task's origin servers, in the order of `origins_of`."""
     counts: bool = False
+    """Whether the failure counts towards `max_attempts`."""
     discard: bool = False
+    """Whether the partial data is useless, so that the next attempt starts from zero."""
     clears_crashes: bool = False
+    """Whether the task has run for so long that it is no longer suspected of having crashed nodes earlier."""
     since: int = 0
+    """When the server began to be busy or unreachable, in ms since the epoch; 0 for other kinds of failures."""
     names_host: bool = False
+    """Whether the failure's message names the host at fault. Tasks that wait for the same servers then show it, too."""
     is_throttled: bool = False
+    """Whether the server has asked for fewer requests, with status 429 or Retry-After."""
 
 
 class Fail(msgspec.Struct, frozen=True, tag="fail"):
-    """The attempt failed. `jitter` in [0, 1) spreads the retries.
-
-    `retry_after`: the delay (ms) that the origin asked for, 0 if none. `fetched`: bytes downloaded so far. `permanent`:
-    no retry can succeed, whatever the error code says, and the partial data is useless.
-    """
+    """Record that the running attempt has failed. The task is then retried, or fails."""
 
     task: str
     attempt: int
     kind: FailureKind
     code: int
+    """The error code of aria2 or the gateway; see `retry`."""
     message: str
     jitter: float
+    """A random number in [0, 1) that varies the delay, so that tasks don't all retry at once."""
     retry_after: int = 0
+    """The delay in ms that the origin server has asked for; 0 if none."""
     fetched: int = 0
+    """The bytes that were downloaded until the failure."""
     permanent: bool = msgspec.field(default=False, name="hopeless")
+    """Whether no retry can succeed, whatever the error code says. The partial data is then discarded."""
     verdict: Verdict | None = None
 
 
 class Release(msgspec.Struct, frozen=True, tag="release"):
-    """Take an attempt back from a node that has been silent for `silent_ms` (ms); `message` says so for users.
+    """Take a task back from a node that no longer reports, or that has not started the download yet."""
 
-    `crashed`: the node may have crashed, and the task may be the cause.
+    task: str
+    attempt: int
+    message: str
+    """The reason, as a message for users."""
+    silent_ms: int = 0
+    """How long the leader has not heard from the node."""
+    only_if_idle: bool = False
+    """Whether to take the task back only if the node has not started it.
 
-    `only_if_idle`: only if the node has not started the download. It is then not counted as a failure: the node is
-    online and its slot is needed for another task.
+    This does not count as a failure: the node is online, and its slot is needed for another task.
+    """
+    crashed: bool = False
+    """Whether the node may have crashed, in which case the task may be the cause."""
+    verdict: Verdict | None = None
+
+
+class Withdraw(msgspec.Struct, frozen=True, tag="withdraw"):
+    """Take a task back from its node without counting a failure. The next node gets the partial data.
+
+    This happens if the node lacks a required tag, if the task is pinned to another node, or if the task makes no progress while
+    another task needs the slot.
     """
 
     task: str
     attempt: int
     message: str
-    silent_ms: int = 0
-    only_if_idle: bool = False
-    crashed: bool = False
-    verdict: Verdict | None = None
-
-
-class Withdraw(msgspec.Struct, frozen=True, tag="withdraw"):
-    """Take an attempt back from a node that must not run it, because it lacks a required tag or the task is pinned to
-    another node, or whose slot another task needs, because this one makes no progress. This is not a failure, and the
-    next node gets the partial data. `delay_ms`: earliest next attempt. `discard`: the file has turned out too large for the
-    node, which must not get it back because of its first bytes."""
-
-    task: str
-    attempt: int
-    message: str
+    """The reason, as a message for users."""
     delay_ms: int = 0
+    """How long the task waits before it is assigned again."""
     discard: bool = False
+    """Whether to give up the partial data, because the file has turned out to be too large for the node.
+
+    The scheduler would otherwise prefer that node again, because it has the first bytes.
+    """
     needed_space: int = 0
-    """The node has no room for so many bytes, and gets the task again only when it has."""
+    """The bytes that the node must have free before it gets this task again; 0 if space is not the problem."""
 
 
 class UseSpare(msgspec.Struct, frozen=True, tag="use_spare"):
@@ -217,91 +248,105 @@ class UseSpare(msgspec.Struct, frozen=True, tag="use_spare"):
 
 
 class Pause(msgspec.Struct, frozen=True, tag="pause"):
+    """Stop a task, or the seeding of its torrent, until a user resumes it."""
+
     task: str
 
 
 class Resume(msgspec.Struct, frozen=True, tag="resume"):
+    """Continue a paused task, or the paused seeding of its torrent."""
+
     task: str
 
 
 class Retry(msgspec.Struct, frozen=True, omit_defaults=True, tag="retry"):
-    """Retry a failed or canceled task. Its failures are cleared; its partial data is kept.
-
-    `spec`: replaces that of the task; its links lead to the same file. `expected_hash`: see `Edit`. `delay_ms`: how long the
-    task waits before it is assigned.
-    """
+    """Retry a failed or canceled task. Its failures are cleared, and its partial data is kept."""
 
     task: str
     spec: TaskSpec | None = None
+    """A spec that replaces the task's, with links to the same file; None to keep the spec."""
     expected_hash: int = 0
+    """The `spec_hash` of the spec that the change is based on, so that a concurrent change is not overwritten."""
     delay_ms: int = 0
+    """How long the task waits before it is assigned. This applies only with a new `spec`."""
 
 
 class Relink(msgspec.Struct, frozen=True, tag="relink"):
-    """Replace the links of a task with links to the same file, and retry it. Partial data is kept. `headers` None: keep
-    the current headers. `expected_hash`: see `Edit`; 0 for any spec."""
+    """Replace the links of a task with other links to the same file, and retry it. Partial data is kept."""
 
     task: str
     urls: tuple[str, ...]
     headers: tuple[str, ...] | None = None
+    """The HTTP headers for the new links; None to keep the current ones."""
     expected_hash: int = 0
+    """The `spec_hash` of the spec that the change is based on, which detects a concurrent change; 0 matches any."""
     drops_secrets: bool = False
     """Whether the task loses its stored secrets even if the links lead to the same server."""
 
 
 class Sync(msgspec.Struct, frozen=True, tag="sync"):
-    """Run a group again, whatever its state, so that all its keepers get what they lack of the listing in `spec`."""
+    """Run a group again, whatever its state, so that every folder that keeps it gets the files of the listing in `spec`."""
 
     task: str
     spec: TaskSpec
-    """It may differ from the group's like that of an `Edit`, and in its `group`. Its `deliver_to` is ignored."""
+    """The group's new spec, usually with a new listing.
+
+    It may change what an `Edit` may change. Its `deliver_to` is ignored.
+    """
     expected_hash: int
-    """See `Edit`."""
+    """The `spec_hash` of the spec that the change is based on, so that a concurrent change is not overwritten."""
     deliver_to: str | None = None
-    """The nodes that become further keepers."""
+    """The name, id or tag of further nodes that must keep the group from now on."""
     paused: bool = False
-    """The group waits until it is resumed. One that is paused stays so in any case."""
+    """Whether the group waits until a user resumes it. A group that is already paused stays paused in any case."""
     absorbs: tuple[str, ...] = ()
-    """The ids of groups with the same source and folder. They leave the list, and this one gets their keepers and files."""
+    """The ids of other groups with the same source and folder.
+
+    They are removed, and this group gets their keepers and files.
+    """
     is_scheduled: bool = False
-    """No user has asked for it now, so it is refused unless the group's schedule still applies."""
+    """Whether the sync comes from the group's schedule and not from a user. It is refused if the schedule no longer applies."""
     only_adds: bool = False
-    """The listing differs only by further files, so a running attempt goes on and fetches them, too."""
+    """Whether the new listing only adds files. A running attempt then continues, and fetches the new files, too."""
 
 
 class RecordSyncCheck(msgspec.Struct, frozen=True, tag="record_sync_check"):
-    """Record that a group was compared with its source; see `SyncCheck`."""
+    """Record that a group with a sync schedule was compared with its source; see `SyncCheck`."""
 
     task: str
     expected_hash: int
-    """See `Edit`."""
+    """The `spec_hash` of the spec that was checked. The command is refused if the spec has changed since."""
     problem: str = ""
+    """A message that says why the schedule can't keep the group up to date; empty if all is well."""
     has_failed: bool = False
+    """Whether the check itself has failed. Failures in a row are counted."""
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
-    """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change, and its
-    options while it seeds. The link of a group may get another login.
+    """Change the spec of a task, except its links.
 
-    `expected_hash`: `task.spec_hash` of the spec that the change is based on, so that concurrent changes are not lost.
-    `size`: new size in bytes, 0 if unknown, None if unchanged.
+    For a completed task, only the delivery can change, and its options while it seeds. The link of a group may get another
+    login.
     """
 
     task: str
     spec: TaskSpec
     expected_hash: int
+    """The `spec_hash` of the spec that the change is based on, so that a concurrent change is not overwritten."""
     size: int | None = None
+    """The size of the download after the edit, in bytes; 0 if unknown, None if unchanged."""
 
 
 class SetQueuePosition(msgspec.Struct, frozen=True, tag="set_queue_position"):
-    """Move an unfinished task within the queue. `position`: see `queue.queue_position`."""
+    """Move an unfinished task within the queue."""
 
     task: str
     position: int
+    """The new sort key. Lower positions start earlier; see `queue.queue_position`."""
 
 
 class Cancel(msgspec.Struct, frozen=True, tag="cancel"):
-    """End an unfinished task. Of a completed one, cancel the copies, moves and deliveries that have not arrived."""
+    """End an unfinished task. For a completed task, cancel the copies, moves and deliveries that are still pending."""
 
     task: str
 
@@ -316,8 +361,10 @@ class RecordSeeding(msgspec.Struct, frozen=True, tag="record_seeding"):
 
 
 class StopSeeding(msgspec.Struct, frozen=True, tag="stop_seeding"):
-    """End the seeding of a torrent; its files stay. `attempt`: None matches any. `reason`: set if it can't continue."""
+    """End the seeding of a torrent. Its files stay."""
 
     task: str
     attempt: int | None = None
+    """The attempt whose seeding ends; None matches any."""
     reason: str = ""
+    """A message that says why the node can't seed any more; empty if nothing went wrong."""

@@ -21,7 +21,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.traffic_usage import add_usage
 
 MAX_SKEW_MS = 10_000
-"""Clocks that differ by less than this are right: reports take a moment, and no deadline needs to be more exact."""
+"""The clock difference between nodes that is tolerated. Reports take a moment, and no deadline needs to be more exact."""
 
 
 def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
@@ -49,15 +49,19 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
 
 
 def check_deadlines(state: ClusterState, now: int) -> RewindDeadlines | None:
-    """Return the command if the state was changed in the future: the cluster's time went back, or a node has a fast clock.
+    """Return a `RewindDeadlines` command if the state has a timestamp that lies in the future; otherwise None.
 
-    Deadlines would then be due later than any delay allows. Two right clocks may be off in opposite directions.
+    That happens if the cluster's time went back, or if a node has a fast clock. Deadlines would then be due later than any
+    delay allows. The tolerance is doubled, because two acceptable clocks may be off in opposite directions.
     """
     return RewindDeadlines(retry.longest_backoff(state.settings)) if state.latest_at > now + 2 * MAX_SKEW_MS else None
 
 
 def _rewind_deadlines(state: ClusterState, command: RewindDeadlines, at: int) -> Outcome:
-    """Make retries and pauses due now. Longer ones, which a server has asked for, and drains keep the time that was left."""
+    """Correct the deadlines that were set while a clock was ahead.
+
+    The cluster's own retry delays end now. Longer delays, which a server has asked for, and drains keep the time that was left.
+    """
     back = max(0, state.latest_at - at)
 
     def rewound(deadline: int, set_at: int = state.latest_at) -> int:
@@ -72,7 +76,7 @@ def _rewind_deadlines(state: ClusterState, command: RewindDeadlines, at: int) ->
         origin: msgspec.structs.replace(hold, until=rewound(hold.until)) for origin, hold in state.holds.items()
     }
     state.outages = {
-        origin: {node: msgspec.structs.replace(one, until=rewound(one.until)) for node, one in outages.items()}
+        origin: {node: msgspec.structs.replace(outage, until=rewound(outage.until)) for node, outage in outages.items()}
         for origin, outages in state.outages.items()
     }
     for member in state.members.values():

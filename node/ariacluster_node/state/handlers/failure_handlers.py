@@ -27,7 +27,7 @@ MAX_DELAY_MS = 365 * MAX_HOLD_MS
 
 
 def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
-    """Return the command with a verdict if it ends a running attempt with a failure; any other one as it is."""
+    """Return the command with its `Verdict` filled in if it reports the failure of a running attempt; otherwise unchanged."""
     if isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
         task = state.current(command.task, command.attempt)
         if isinstance(task, Task):
@@ -36,6 +36,7 @@ def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
 
 
 def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) -> Verdict:
+    """Apply this release's retry rules to a failed or lost attempt, and return the consequences."""
     settings = state.settings
     if isinstance(command, Release):
         origin_delays: list[int] = []
@@ -44,32 +45,46 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
     else:
         since, origin_delays = _back_off(state, task, command, at)
         failure, cause = _failure(task, command, at, since), retry.cause(command.code, command.message)
-        needs_link = command.kind is FailureKind.LINK  # keep the partial data for a new link
+        needs_link = command.kind is FailureKind.LINK  # The partial data is kept, because a new link can continue it.
         discard = command.permanent or (cause.restart and not needs_link)
-        retryable = cause.retryable and not needs_link and not command.permanent
-        is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
-        retryable &= not (is_first_contact and command.code == retry.TLS_MISMATCH)
-        retryable |= (
-            command.code == retry.NOT_FOUND and retry.counts_tries(task) and (retry.not_found_left(task) or 0) > 1
-        )
+        retryable = _is_retryable(task, command, cause)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
+    parsed = parse(command.message)
+    message_values = parsed[1] if parsed else {}
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
         delay_ms=next_step.not_before - at if isinstance(next_step, retry.RetryAt) else 0,
         origin_delays_ms=tuple(origin_delays),
         counts=retry.counts_as_attempt(task, failure),
         discard=discard,
-        # It has run for long without a crash, so it did not cause the earlier ones either.
+        # A task that has run this long without crashing its node did not cause the earlier crashes either.
         clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
-        names_host=not {"host", "proxy"}.isdisjoint(parsed[1] if (parsed := parse(command.message)) else ()),
-        is_throttled=isinstance(command, Fail)
-        and (command.retry_after > 0 or retry.details_of(command.message).get("status") == "429"),
+        names_host="host" in message_values or "proxy" in message_values,
+        is_throttled=isinstance(command, Fail) and _asks_for_fewer_requests(command),
     )
 
 
+def _is_retryable(task: Task, command: Fail, cause: retry.Cause) -> bool:
+    """Return whether another attempt could succeed after this kind of error, however many attempts are left."""
+    if command.code == retry.NOT_FOUND and retry.counts_tries(task) and (retry.not_found_left(task) or 0) > 1:
+        return True  # An aria2 client has asked for such retries with `max-file-not-found`.
+    is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
+    if is_first_contact and command.code == retry.TLS_MISMATCH:
+        return False
+    return cause.retryable and command.kind is not FailureKind.LINK and not command.permanent
+
+
+def _asks_for_fewer_requests(command: Fail) -> bool:
+    """Return whether the server has answered with Retry-After or with status 429 (Too Many Requests)."""
+    return command.retry_after > 0 or retry.details_of(command.message).get("status") == "429"
+
+
 def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[int, list[int]]:
-    """Return when the server's problem began (ms, 0 if it has none), and the delay for each of the task's origins."""
+    """Return when the server began to be busy or unreachable, and how long to stay away from each of the task's origins.
+
+    All values are in ms. For other kinds of failures, the result is 0 and an empty list.
+    """
     since, counts = retry.since(task, command.kind, at, command.fetched, state.settings), []
     if command.kind is FailureKind.THROTTLED:
         counts = [_next_count(_known_hold(state, origin, at), task, command, at) for origin in origins_of(task.spec)]
@@ -81,6 +96,7 @@ def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[
 
 
 def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failure:
+    """Return the record of this failure for `Task.failures`."""
     lost = Failure(attempt=task.attempt, node=task.node or "", at=at, kind=FailureKind.LOST, message=command.message)
     if isinstance(command, Fail):
         fetched = max(0, command.fetched)
@@ -91,6 +107,7 @@ def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failur
 
 
 def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
+    """Apply `Fail`: back off from a busy or unreachable server, and retry or fail the task as the verdict says."""
     verdict = command.verdict or _judge(state, task, command, at)
     delays = dict(zip(origins_of(task.spec), map(_limit_delay, verdict.origin_delays_ms), strict=False))
     cause = command.message if verdict.names_host else ""
@@ -103,6 +120,7 @@ def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
 
 
 def release(state: ClusterState, task: Task, command: Release, at: int) -> Outcome:
+    """Apply `Release`: take the task back from its node. Unless `only_if_idle` is set, the attempt is recorded as lost."""
     if not command.only_if_idle:
         return _end_attempt(state, task, command, command.verdict or _judge(state, task, command, at), at)
     if task.state is TaskState.DOWNLOADING:
@@ -111,12 +129,13 @@ def release(state: ClusterState, task: Task, command: Release, at: int) -> Outco
 
 
 def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdict: Verdict, at: int) -> Outcome:
+    """Add the failure to the task, and make the task failed or pending as the verdict says."""
     earlier = task.failures
     if verdict.clears_crashes:
         earlier = tuple(msgspec.structs.replace(known, ran=-1) for known in earlier)
     ended: dict[str, Any] = {
         "failures": (*earlier, _failure(task, command, at, verdict.since))[-MAX_FAILURES:],
-        "failed_attempts": task.failed_attempts + verdict.counts,
+        "failed_attempts": task.failed_attempts + (1 if verdict.counts else 0),
         **(NO_DATA if verdict.discard else {}),
     }
     if verdict.give_up is not None:
@@ -126,8 +145,10 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
 
 
 def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None, at: int) -> None:
-    """Fail the task of an aria2 client that has just got the torrent of another task, as aria2 does. The REST API refuses
-    a duplicate link instead, unless the user forces it."""
+    """Fail an aria2 client's task if its latest change has given it the same torrent as another active task.
+
+    aria2 does the same. The REST API instead refuses a duplicate link when it is added, unless the user forces it.
+    """
     if task is None or task.result or not task.spec.from_rpc:
         return
     if not (info_hash := active_torrent(task)) or info_hash == active_torrent(before):
@@ -152,22 +173,28 @@ def _limit_delay(ms: int) -> int:
 
 
 def _known_hold(state: ClusterState, origin: str, at: int) -> Hold:
+    """Return the origin's hold, or an empty one if it has none or its last one ended more than `BACKOFF_RESET_MS` ago."""
     known = state.holds.get(origin)
     return known if known and known.until + BACKOFF_RESET_MS >= at else Hold(0, 0)
 
 
 def _next_count(hold: Hold, task: Task, command: Fail, at: int) -> int:
-    """Return the hold's count with one more failure. Failures during one hold count once."""
-    if retry.has_new_files(task, command.fetched):  # The server works, as if a single download had completed.
-        return 1
-    return max(1, hold.consecutive_failures + (hold.until <= at))
+    """Return the number of consecutive failures of a busy server, including this one. Failures during one hold count once."""
+    if retry.has_new_files(task, command.fetched):
+        return 1  # The group has got more files, so the server works, and the backoff starts over.
+    if hold.until <= at:
+        return max(1, hold.consecutive_failures + 1)
+    return max(1, hold.consecutive_failures)
 
 
 def _throttle_origins(
     state: ClusterState, task: Task, command: Fail, delays: dict[str, int], cause: str, at: int, *, is_requested: bool
 ) -> None:
-    """Put the origins on hold for all nodes, if they have asked for it or another link has failed before. A single link may
-    be broken on a server that works."""
+    """Record that the task's origin servers are busy, and make all nodes wait if that is justified.
+
+    It is justified if the server has asked for a pause (`is_requested`), or if another task's link has failed there before. A
+    single link may be broken on a server that works.
+    """
     holds = {origin: hold for origin, hold in state.holds.items() if hold.until + BACKOFF_RESET_MS >= at}
     links = hash_links(task.spec)
     for origin, delay in delays.items():
@@ -181,17 +208,19 @@ def _throttle_origins(
 
 
 def _next_outage(state: ClusterState, origin: str, task: Task, at: int) -> Outage:
-    """Return the origin's outage for the task's node with one more failure. Failures during one pause count once."""
+    """Return the origin's outage for the task's node, including this failure. Failures during one pause count once."""
     known = state.outages.get(origin, {}).get(task.node or "")
     if known is None or not known.consecutive_failures or known.until + BACKOFF_RESET_MS < at:
         known = Outage(0, since=at)
-    return Outage(known.until, known.consecutive_failures + (known.until <= at), known.since)
+    failures = known.consecutive_failures + 1 if known.until <= at else known.consecutive_failures
+    return Outage(known.until, failures, known.since)
 
 
 def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], cause: str, at: int) -> None:
     """Record that the task's node cannot reach the origins, and when it may try again."""
     unreachable = dict(state.outages)
-    for oldest in list(islice(unreachable, 2)):  # more than a failure usually adds, so expired ones can't pile up
+    # A failure usually adds one entry, so checking the two oldest is enough to keep expired entries from piling up.
+    for oldest in list(islice(unreachable, 2)):
         if all(outage.until + BACKOFF_RESET_MS < at for outage in unreachable[oldest].values()):
             del unreachable[oldest]
     for origin, delay in delays.items():
@@ -202,7 +231,7 @@ def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int],
 
 
 def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
-    """If the task's origins were unreachable, record that this task tests whether `node` can reach them now."""
+    """If the task's origins were unreachable, mark the task as the one that tests whether `node` can reach them now."""
     origins = origins_of(task.spec)
     if state.access_of(node, origins, at) is not OriginAccess.FREE:
         probed = {origin: state.outages[origin].get(node, Outage(at)) for origin in origins}
@@ -213,14 +242,17 @@ def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
 
 
 def record_reachable(state: ClusterState, task: Task, at: int) -> None:
-    """An origin has responded to the task's node. If it was unreachable, let the other nodes try again, too."""
+    """Record that the task's origin has responded.
+
+    If the task was testing an unreachable server, all nodes may try it again.
+    """
     for origin in origins_of(task.spec):
         outages = state.outages.get(origin, {})
         if task.node in outages and outages[task.node].probe == task.id:
-            left = {
+            updated = {
                 node: msgspec.structs.replace(outage, until=min(outage.until, at)) for node, outage in outages.items()
-            } | {task.node: Outage(at)}
-            others = {name: known for name, known in state.outages.items() if name != origin}
-            state.outages = others | (
-                {origin: left} if any(outage.consecutive_failures for outage in left.values()) else {}
-            )
+            }
+            updated[task.node] = Outage(at)
+            state.outages = {name: known for name, known in state.outages.items() if name != origin}
+            if any(outage.consecutive_failures for outage in updated.values()):
+                state.outages[origin] = updated

@@ -1,4 +1,4 @@
-"""Handlers of the commands about finished files, and what other commands do to them. See `task_handlers`."""
+"""Apply the commands about finished files, and update a task's copies when other commands complete, retry or cancel it."""
 
 from collections.abc import Callable, Iterable
 from itertools import islice
@@ -67,23 +67,25 @@ from ariacluster_node.state.handlers import failure_handlers
 from ariacluster_node.state.redownload import without_files
 
 MAX_SOURCES = 8
-"""Tasks with the same link that are considered as a source. There may be thousands."""
+"""How many tasks with the same link are searched for a file to copy. There is a limit because thousands may exist."""
 
 MAX_LOST_FILES = 16
-"""Lost files that a copy remembers."""
+"""The most file numbers that `Copy.lost_files` stores."""
 
 _SPEED_OPTIONS = {"split", "max-connection-per-server", "min-split-size", "max-download-limit", "lowest-speed-limit"}
-"""Options that don't change what a server sends."""
+"""The options of aria2 that affect only the speed of a download, and not what the server sends."""
 
 _BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, *INCOMPLETE)
+"""The order in which a task lists its copies: those that are most likely to be readable come first."""
 
 _OUTDATED = Refusal("conflict", "file_error.outdated")
 
 
 def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
-    """Return the id of a task whose file a new task can copy if the origin confirms it; empty if there is none.
+    """Return the id of a finished task whose file a new task can copy over the LAN; empty if there is none.
 
-    Refuse the new task if another one downloads the same file, or has it on the nodes that the new one asks for.
+    The worker still asks the origin server whether that file is current. Returns a refusal if another task is downloading the
+    same file, or already has it on the nodes that the new task asks for.
     """
     for other in state.duplicates_of(spec):
         if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
@@ -97,7 +99,7 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
 
 
 def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:
-    """Return `duplicate`, or another task with the same file if all nodes with the files of `duplicate` are offline."""
+    """Return the task to name in the refusal of a duplicate: preferably one whose files are on a node that is online."""
     folders = folders_of(state.members)
     for task in (duplicate, *islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)):
         holders = [folders[copy.folder] for copy in copies_with_files(task, folders)]
@@ -107,22 +109,23 @@ def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -
 
 
 def request_of(spec: TaskSpec) -> object:
-    """Return everything that may decide what a server sends."""
+    """Return the parts of a spec that can influence what the server sends, as a value to compare with another spec's."""
     return spec.urls, spec.headers, {name: value for name, value in spec.options.items() if name not in _SPEED_OPTIONS}
 
 
 def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
+    """Return whether the finished `task` has its files on a node where the new `spec` wants them."""
     folders = folders_of(state.members)
     holders = [member for copy in copies_with_files(task, folders) for member in folders[copy.folder].members]
     if (spec.node, spec.tags, spec.deliver_to) == (task.spec.node, task.spec.tags, task.spec.deliver_to):
-        return bool(holders)  # the same request, wherever its files have moved since
+        return bool(holders)  # The request is the same, so it is a duplicate even if the files have moved since.
     if spec.deliver_to:
         return bool(targets(spec.deliver_to, holders))
     return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
 
 
 def files_hash(spec: TaskSpec) -> int:
-    """Return a hash, never 0, of the fields that say which files a task must have, and where."""
+    """Return a hash, never 0, of the fields of a spec that say which files the task must produce, and under which paths."""
     selection = spec.group.listing.pages if spec.group else tuple(map(spec.options.get, ("select-file", "index-out")))
     return short_hash((spec.checksum, spec.dir, spec.out, *selection)) + 1
 
@@ -130,11 +133,16 @@ def files_hash(spec: TaskSpec) -> int:
 def add_files(
     state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int, *, is_seeding: bool = False
 ) -> Outcome:
-    """End the download, because the task's node has published its files. `is_seeding`: see `will_seed`."""
-    if not result.file_count:  # a dry run has nothing to copy or deliver
+    """Record the result of a download whose files are now in its node's download folder.
+
+    The task becomes completed, or delivering if other folders must get the files. `reported` is the copy that the node has
+    described, if any. `is_seeding` says whether aria2 goes on seeding; see `will_seed`.
+    """
+    if not result.file_count:  # A dry run has nothing to copy or deliver.
         return state.transition(task, "complete", at, result=result, copies=(), not_before=0, **NO_DATA)
-    member = state.members.get(task.node or "")
-    folder = reported.folder if reported else member.folder if member else task.node or ""
+    node = task.node or ""
+    registered_folder = state.members[node].folder if node in state.members else node
+    folder = reported.folder if reported else registered_folder
     if task.listing:
         task = keepers.with_downloader(replace(task, result=result), folder)
         stored = next(replace(copy, state=CopyState.STORED) for copy in task.copies if copy.folder == folder)
@@ -146,7 +154,14 @@ def add_files(
     seeding = Seeding.ACTIVE if will_seed(task, is_seeding) else Seeding.NONE
     name = "deliver" if is_due else "complete"
     return state.transition(
-        _with(task, copy, at), name, at, result=result, seeding=seeding, delivery_due=is_due, not_before=0, **NO_DATA
+        _with_copy(task, copy, at),
+        name,
+        at,
+        result=result,
+        seeding=seeding,
+        delivery_due=is_due,
+        not_before=0,
+        **NO_DATA,
     )
 
 
@@ -157,27 +172,29 @@ def needs_download(task: Task, folders: Folders) -> bool:
 
 
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
-    """Resume a canceled delivery, or give the copies that have failed or are left out another chance now."""
+    """Resume a canceled delivery, or let the folders whose copies have failed or were given up try again now."""
     if task.state is TaskState.CANCELED:
         return state.transition(task, "redeliver", at)
     if not any(copy.error or copy.left_out for copy in task.copies):
-        return state.transition(task, "retry", at)  # which refuses
+        return state.transition(task, "retry", at)  # There is nothing to retry, so this returns the usual refusal.
     copies = (replace(copy, error="", left_out=False, lost_files=()) for copy in task.copies)
-    state.put(_with_all(task, copies, at))
+    state.put(_with_copies(task, copies, at))
     return None
 
 
 def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Outcome:
-    """Give a downloaded task other `deliver_to` or `copies`."""
+    """Apply a new `spec` to a single download that already has its files, and redirect them if `deliver_to` has changed."""
     if task.is_dry_run:
         return Refusal("conflict", "file_error.dry_run")
     if not spec.deliver_to and has_nothing_to_deliver(task, folders_of(state.members)):
-        return _OUTDATED  # it would be completed without files, although the leader is about to download them again
+        return (
+            _OUTDATED  # The task would be completed without files, although the leader is about to download them again.
+        )
     before, task = task.spec, replace(task, spec=spec, updated_at=at)
     if spec.deliver_to != before.deliver_to:
-        # The files stay with their downloader until they have reached the new target.
-        copies = (replace(one, delivered=False, surplus=one.surplus and not one.original) for one in task.copies)
-        task = _with_all(replace(task, delivery_due=True), copies, at)
+        # The folder that has downloaded the files keeps them until they have reached the new target.
+        copies = (replace(copy, delivered=False, surplus=copy.surplus and not copy.original) for copy in task.copies)
+        task = _with_copies(replace(task, delivery_due=True), copies, at)
         if not spec.deliver_to:
             task = replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
     state.put(task)
@@ -190,39 +207,50 @@ def _redirect(state: ClusterState, task: Task, _command: Redirect, at: int) -> O
         return None
     folders, spec = folders_of(state.members), redirection.spec(task)
     if task.listing:
-        for keeper, heirs in redirection.replaced_keepers(task):
-            task = keepers.with_replaced_keeper(task, keeper, heirs, folders)
+        for keeper, successors in redirection.replaced_keepers(task):
+            task = keepers.with_replaced_keeper(task, keeper, successors, folders)
         task = replace(task, spec=spec)
-        # The user decides whether lost files are downloaded again.
-        state.put(_after_delivery(state, as_delivering(state, task), at) if copies_with_files(task, folders) else task)
+        # A group whose files are lost keeps its state, because the user decides whether they are downloaded again.
+        if copies_with_files(task, folders):
+            task = _after_delivery(state, as_delivering(state, task), at)
+        state.put(task)
         return None
     if task.delivery_due and copies_with_files(task, folders):
         return edit_delivery(state, task, spec, at)
-    # Files that have arrived once stay where they are. The new target is for a retry.
+    # Files that were already delivered stay where they are. The new target applies only if the task is retried.
     state.put(replace(task, spec=spec))
     return None
 
 
 def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
-    """Return the task without its delivery, and without the jobs of users unless `at_least` spares them."""
+    """Return the task with its pending transfers canceled.
+
+    By default these are its delivery and the copies and moves of users. With `at_least=CopyJob.DELIVERY`, only the delivery is
+    canceled.
+    """
     copies = (_without_job(copy) if copy.job >= at_least else copy for copy in task.copies)
-    return _with_all(replace(task, delivery_due=False), copies, at)
+    return _with_copies(replace(task, delivery_due=False), copies, at)
 
 
 def _without_job(copy: Copy) -> Copy:
+    """Return the copy after its pending transfer was finished or canceled."""
     copy = replace(copy, is_requested=False)
     if copy.state is CopyState.PARTIAL:
-        # Either it becomes whole, or its files go. A keeper that has only missed a sync must not lose them.
+        # A partial copy is either completed or deleted. A keeper that has only missed a sync keeps its job and its files.
         return copy if copy.job is CopyJob.DELIVERY and copy.arrived_at else keepers.dismissed(copy)
     return replace(copy, job=CopyJob.NONE, replaces="", error="")
 
 
-def _with(task: Task, copy: Copy, at: int) -> Task:
-    return _with_all(task, ({other.folder: other for other in task.copies} | {copy.folder: copy}).values(), at)
+def _with_copy(task: Task, copy: Copy, at: int) -> Task:
+    """Return the task with this copy, in place of any other in the same folder."""
+    return _with_copies(task, ({other.folder: other for other in task.copies} | {copy.folder: copy}).values(), at)
 
 
-def _with_all(task: Task, copies: Iterable[Copy], at: int) -> Task:
-    """Return the task with these copies, except those that have neither files nor a job, and aren't left out."""
+def _with_copies(task: Task, copies: Iterable[Copy], at: int) -> Task:
+    """Return the task with exactly these copies, the best first, and with the time `at` on those that have changed.
+
+    A copy that has no files and no job is omitted, unless it is marked as `left_out`.
+    """
     known = {copy.folder: copy for copy in task.copies}
     kept = [
         copy if copy == known.get(copy.folder) else replace(copy, changed_at=at)
@@ -234,21 +262,23 @@ def _with_all(task: Task, copies: Iterable[Copy], at: int) -> Task:
 
 
 def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> Outcome:
-    # The good files of a group that has failed still go to its keepers.
+    # A failed group may still be copied, because the files that it did download must reach its keepers.
     has_ended = task.state is TaskState.CANCELED if task.listing else task.state in INACTIVE
     if has_ended or not command.job or command.folder == command.replaces:
         return _OUTDATED
     if command.job is CopyJob.DELIVERY and command.folder not in target_folders(task, folders_of(state.members)):
         return _OUTDATED
     if task.listing:
-        task = keepers.with_heirs(task, folders_of(state.members))
+        task = keepers.with_stand_in_keepers(task, folders_of(state.members))
     copy = task.copy_in(command.folder) or _empty_copy(task, command.folder)
     if command.replaces and copy.replaces not in ("", command.replaces):
         return Refusal("conflict", message("file_error.moving", name=name_of(task)))
     job, replaces = max(copy.job, command.job), command.replaces or copy.replaces
-    task = _with(task, replace(copy, job=job, replaces=replaces, surplus=False), at)
-    if task.listing and (left := task.copy_in(command.replaces)) and left.job is CopyJob.USER:
-        task = _with(task, replace(left, job=CopyJob.DELIVERY), at)  # The earlier request must not undo this move.
+    task = _with_copy(task, replace(copy, job=job, replaces=replaces, surplus=False), at)
+    move_source = task.copy_in(command.replaces)
+    if task.listing and move_source and move_source.job is CopyJob.USER:
+        # A user has asked for a copy there before. That older request must not keep the files from moving away.
+        task = _with_copy(task, replace(move_source, job=CopyJob.DELIVERY), at)
     state.put(as_delivering(state, task) if task.listing and command.job >= CopyJob.USER else task)
     return None
 
@@ -258,20 +288,20 @@ def _empty_copy(task: Task, folder: str) -> Copy:
 
 
 def as_delivering(state: ClusterState, group: Task) -> Task:
-    """Return a completed group as delivering if a keeper that takes files now has got a job."""
+    """Return a completed group in the state delivering if an available folder still has to fetch its files; else unchanged."""
     if group.state is TaskState.COMPLETED and is_awaited(group, folders_of(state.members)):
         return replace(group, state=TaskState.DELIVERING, delivery_due=True)
     return group
 
 
 def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
-    """Cancel the copies, moves and deliveries of a task that has been completed before. Return False if there are none."""
+    """Cancel the pending copies, moves and deliveries of a task that was completed before. Return False if there are none."""
     if task.state is TaskState.COMPLETED:
         canceled = without_jobs(task, at)
     elif task.listing and task.state is TaskState.DELIVERING:
         folders = folders_of(state.members)
         copies = (_without_job(copy) if _is_added(task, copy, folders) else copy for copy in task.copies)
-        canceled = _after_delivery(state, _with_all(task, copies, at), at)
+        canceled = _after_delivery(state, _with_copies(task, copies, at), at)
     else:
         return False
     if canceled != task:
@@ -280,7 +310,7 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
 
 
 def _is_added(group: Task, copy: Copy, folders: Folders) -> bool:
-    """Return whether the copy's job comes from a later request: a copy, a move, or the link added for a further keeper."""
+    """Return whether a folder waits for the group because of a later request: a copy, a move, or the same link added again."""
     if copy.job is CopyJob.USER:
         return True
     is_new_keeper = copy.job is CopyJob.DELIVERY and not copy.arrived_at and is_awaited_in(copy, folders)
@@ -290,7 +320,7 @@ def _is_added(group: Task, copy: Copy, folders: Folders) -> bool:
 
 def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:
     if (copy := task.copy_in(command.folder)) and copy.job is command.job:
-        state.put(_with(task, _without_job(copy), at))
+        state.put(_with_copy(task, _without_job(copy), at))
     return None
 
 
@@ -299,7 +329,7 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     if command.expected != copy_hash(known) or command.manifest != (task.result.manifest if task.result else ""):
         return _OUTDATED
     before = known or _empty_copy(task, command.folder)
-    # Only a run of a group makes a copy partial, and only a result makes it anything else.
+    # A report can change a copy's state only if the task has a result, and never to partial: only running a group does that.
     if command.state is not before.state and (task.result is None or command.state is CopyState.PARTIAL):
         return _OUTDATED
     if reason := _final_error(state, task, before, command.error):
@@ -307,13 +337,13 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
     copy = _with_kept(state, task, copy, command.kept)
     if task.listing and (known is None or (copy.job and copy.state is CopyState.WANTED)):
-        # Nobody knows which versions such a folder has, so it compares them with the result.
+        # The folder may have outdated files of the group, so it gets the job of comparing them with the result.
         copy = replace(copy, state=CopyState.PARTIAL, job=copy.job or CopyJob.USER)
     if command.verified or command.state is CopyState.WANTED:
         copy = replace(copy, verify=False)
     if command.verified and command.state is CopyState.PARTIAL:
         copy = replace(copy, lost_files=command.lost_files[:MAX_LOST_FILES])
-    # A user may take a repaired file away before its arrival is reported.
+    # A report of a finished repair can be a new loss, too: a user may have removed the repaired file in the meantime.
     if command.state is CopyState.DAMAGED and (before.state is not CopyState.DAMAGED or command.arrived):
         is_repeated = not set(command.lost_files).isdisjoint(before.lost_files)
         copy = replace(
@@ -321,18 +351,20 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
         )
     if command.state is CopyState.DAMAGED and not (copy.job or copy.surplus) and _is_reaching_keepers(task):
         copy = replace(copy, job=CopyJob.DELIVERY)
-    if command.state is CopyState.STORED and command.damage:  # its bytes are in doubt, so no other task may reuse them
+    if command.state is CopyState.STORED and command.damage:
+        # The file may have been changed. Without a validator, no other task copies it instead of downloading.
         task = replace(task, validator="")
     if command.arrived:
-        is_news = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
-        if is_news and (folder := folders_of(state.members).get(copy.folder)):
+        is_new_copy = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
+        if is_new_copy and (folder := folders_of(state.members).get(copy.folder)):
             state.note(Kind.TASK_COPIED, folder.node_for(task).id, task=task)
-    state.put(_after_delivery(state, (_with_arrival if command.arrived else _with)(task, copy, at), at))
+    task = _with_arrival(task, copy, at) if command.arrived else _with_copy(task, copy, at)
+    state.put(_after_delivery(state, task, at))
     return None
 
 
 def _with_kept(state: ClusterState, group: Task, copy: Copy, kept: KeptFiles | None) -> Copy:
-    """Return the copy with these kept files, and add an event if one of them is new."""
+    """Return the copy with the list of files that were not overwritten, such as a user's edits. A new one causes an event."""
     if kept is None or copy.surplus:
         return replace(copy, kept=None)
     known = copy.kept.paths if copy.kept else ()
@@ -343,20 +375,26 @@ def _with_kept(state: ClusterState, group: Task, copy: Copy, kept: KeptFiles | N
 
 
 def _is_reaching_keepers(task: Task) -> bool:
-    """Return whether a group is being delivered after a run, and not only copied or moved. All keepers must then be whole."""
+    """Return whether a group is being delivered after a download or sync, as opposed to a user's copy or move.
+
+    All its keepers must then end up with all files, so a damaged copy is repaired at once.
+    """
     has_jobs = any(copy.job in (CopyJob.DELIVERY, CopyJob.RULE) for copy in task.copies)
     return task.listing is not None and task.state is TaskState.DELIVERING and has_jobs
 
 
 def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str:
-    """Return why the task fails, if only the user can help a copy that its delivery depends on; else an empty string."""
+    """Return the message with which a delivering task fails because of this copy's error; empty if it doesn't fail.
+
+    It fails if its delivery depends on the copy, and only the user can help, for example because the file name is taken.
+    """
     folders = folders_of(state.members)
     if task.state is not TaskState.DELIVERING or not error.startswith((NAME_TAKEN, NO_ORIGINAL, TAKEN_AWAY)):
         return ""
     if task.listing is None:
         return error if target_folders(task, folders) == [copy.folder] else ""
     may_be_replaced = copy.job is CopyJob.RULE and task.spec.copies != ALL
-    # A copy or a move that can't arrive must not take the result away from the keepers that have it.
+    # If a user's copy or move fails, only that copy is affected. The group stays complete for its other keepers.
     is_own_problem = copy.job is CopyJob.USER and not error.startswith(NO_ORIGINAL)
     if may_be_replaced or is_own_problem or copy.folder not in folders:
         return ""
@@ -364,33 +402,38 @@ def _final_error(state: ClusterState, task: Task, copy: Copy, error: str) -> str
 
 
 def _with_arrival(task: Task, copy: Copy, at: int) -> Task:
-    """Return the task with a copy whose job is done. If that was a move, the other copy becomes surplus."""
+    """Return the task after the files have arrived in the folder of `copy`. After a move, the old copy becomes temporary."""
     if replaced := task.copy_in(copy.replaces):
         is_dismissed = task.listing and replaced.job is not CopyJob.USER
-        task = _with(task, keepers.dismissed(replaced) if is_dismissed else _surplus(replaced), at)
+        task = _with_copy(task, keepers.dismissed(replaced) if is_dismissed else _surplus(replaced), at)
     delivered = copy.delivered or copy.job is CopyJob.DELIVERY
-    return _with(task, replace(_without_job(copy), arrived_at=0 if copy.surplus else at, delivered=delivered), at)
+    return _with_copy(task, replace(_without_job(copy), arrived_at=0 if copy.surplus else at, delivered=delivered), at)
 
 
 def _surplus(copy: Copy) -> Copy:
-    # A copy with a job was asked for after the request that would drop it.
+    """Return the copy marked as temporary (`surplus`), so that it gets deleted, unless a pending request wants it."""
+    # A copy that a user or a delivery has asked for stays: that request is newer than the one that would delete it.
     return replace(copy, surplus=copy.job < CopyJob.USER)
 
 
 def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
-    """Return the task as completed and its downloader's copy as surplus, if its delivery has just ended."""
+    """Return the task as completed if its files have just reached their targets; otherwise unchanged.
+
+    The copy in the folder that has only downloaded the files becomes temporary.
+    """
     folders = folders_of(state.members)
     if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders):
         return task
     copies = (_surplus(copy) if copy.is_download_only else copy for copy in task.copies)
-    task = replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
-    return keepers.with_heirs(task, folders) if task.listing else task
+    task = replace(_with_copies(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
+    return keepers.with_stand_in_keepers(task, folders) if task.listing else task
 
 
 def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, at: int) -> Outcome:
     if not has_nothing_to_deliver(task, folders_of(state.members)):
         return _end_delivery(state, task.id, at)
-    # A target that has had a single download once must not get it again. A group fetches only what is missing.
+    # If a single download has reached a target before, it fails instead of being downloaded and delivered a second time.
+    # A group can always run again, because it fetches only the missing files.
     is_final = task.listing is None and any(copy.delivered for copy in task.copies)
     return _fail_delivery(state, task, 0, "failure.undelivered", at, is_final=is_final)
 
@@ -405,16 +448,18 @@ def _end_delivery(state: ClusterState, task_id: str, at: int) -> Outcome:
 def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> Outcome:
     if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
         return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
-    if copy.state is not CopyState.PARTIAL:  # No other drop relies on a partial copy.
-        state.put(_with(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
+    if copy.state is not CopyState.PARTIAL:
+        # The state `DROPPING` keeps other deletions from counting on this copy. They never count on a partial one.
+        state.put(_with_copy(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
     return None
 
 
 def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: int, *, is_final: bool) -> Outcome:
+    """Give up the task's result and record a failed attempt. The task is downloaded again, unless `is_final` is set."""
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)
     running = replace(without_files(state, task, at), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
-    if is_final and task.listing and task.result:  # The other keepers still have all files, so they count as progress.
+    if is_final and task.listing and task.result:  # Other keepers still have all files, so show them as progress.
         running = replace(
             running, checkpoint=Checkpoint(task.result.total_bytes, completed_files=task.result.file_count)
         )
@@ -429,7 +474,7 @@ def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outco
         return Refusal("invalid_transition", message(key, name=name_of(task), state=task.state))
     # A group without a result has only partial copies, whose finished files can be checked.
     skipped = (*INCOMPLETE, CopyState.DROPPING) if task.result else ()
-    state.put(_with_all(task, (replace(copy, verify=copy.state not in skipped) for copy in task.copies), at))
+    state.put(_with_copies(task, (replace(copy, verify=copy.state not in skipped) for copy in task.copies), at))
     return None
 
 

@@ -26,7 +26,7 @@ from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.handlers.settings_handlers import update_settings
 
 MAX_INVITATIONS = 100
-"""Invitations that are kept. Used and expired ones stay, so that a node can say why it refuses them."""
+"""The most invitations that are remembered. Used and expired ones are among them, so that a refusal can give its reason."""
 
 _ENDED = (TaskState.COMPLETED, TaskState.CANCELED)
 
@@ -34,28 +34,36 @@ ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
 
 
 def unowned_settings(state: ClusterState) -> list[str]:
-    """Return the names of the `sensitive_values` that a stranger may have set. He is the owner of a node that he has added,
-    so a setting loses its owner when that node is removed."""
+    """Return the names of the sensitive settings that a stranger may have set.
+
+    A stranger can add a node to an open cluster, and is an owner on that node. So a setting is no longer trusted once the node
+    at which it was set has been removed.
+    """
     return [name for name in sensitive_values(state.settings) if state.setting_owners.get(name) not in state.members]
 
 
 def review_hash(state: ClusterState) -> int:
-    """Return a hash of the sensitive settings that locking keeps. The others don't count, because a stranger could prevent
-    the lock by changing them all the time."""
+    """Return a hash of the sensitive settings that will stay when the cluster is locked.
+
+    The settings that locking resets are left out, because a stranger could otherwise prevent the lock by changing them all the
+    time.
+    """
     return short_hash(sensitive_values(with_defaults_for(state.settings, unowned_settings(state))))
 
 
 def risky_downloads(state: ClusterState) -> list[Task]:
-    """Return the tasks that locking makes harmless: those that are unfinished, unowned and risky."""
-    # Failed tasks count, too: they are few, and the user should hear of them before a new login takes the stranger's route.
+    """Return the unfinished tasks that may be a stranger's and could do harm (`is_risky`). Locking pauses or restricts them."""
+    # Failed tasks are included. They are few, and a user who retries one with a login would send it to the stranger's proxy.
     unfinished = (task_state for task_state in TaskState if task_state not in _ENDED)
     tasks = (state.tasks[task_id] for task_state in unfinished for task_id in state.by_state[task_state].values())
     return [task for task in tasks if is_risky(task) and state.needs_review(task)]
 
 
 def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> None:
-    """Treat a completed or canceled task that runs again as the lock has treated the unfinished ones. The lock leaves such
-    tasks alone, because there may be very many, and few of them ever run again."""
+    """In a locked cluster, check the completed or canceled tasks that these changes have restarted, and pause the risky ones.
+
+    Locking checks only the unfinished tasks, because there may be very many finished ones, and few of them ever run again.
+    """
     if not state.lock:
         return
     for before, after in changes:
@@ -64,7 +72,7 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
         task = state.tasks.get(after.id)
         if task is None or not state.needs_review(task):
             continue
-        # The earlier spec counts, because the request that restarts the task comes from a user of the locked cluster.
+        # Only the spec from before the restart is judged. Changes in the restarting request come from a trusted user.
         if is_risky(before):
             state.put(_made_harmless(state, task, at))
         else:
@@ -72,12 +80,15 @@ def review_restarts(state: ClusterState, changes: Iterable[Change], at: int) -> 
 
 
 def is_only_delivered(task: Task) -> bool:
-    """Return whether a single download has its file. A pause would download it again, and its link may have expired."""
+    """Return whether a single download already has its file, so that at most its delivery is left.
+
+    Such a task is not paused for a review: resuming would download the file again, and its link may have expired.
+    """
     return task.result is not None and task.listing is None
 
 
 def _made_harmless(state: ClusterState, task: Task, at: int) -> Task:
-    """Return a risky task paused or, if it is only delivered, without the right to replace files."""
+    """Return a risky task paused. If only its delivery is left, return it without the right to overwrite files instead."""
     if is_only_delivered(task):
         return msgspec.structs.replace(task, spec=merge_rules.without_replacing(task.spec))
     return merge_rules.paused_for_review(state, task, at)
@@ -97,17 +108,19 @@ def _set_lock(state: ClusterState, command: SetLock, at: int) -> Outcome:
     elif command.expected_notify is not None and not state.lock:
         # An older log must still lead to the state that it had when it was written.
         state.settings = msgspec.structs.replace(state.settings, rpc_options={})
-    if command.lock is None and state.settings.hf_token:  # Anybody could join now, and decrypt it.
+    if command.lock is None and state.settings.hf_token:  # Anybody can join an open cluster and decrypt the token.
         update_settings(state, UpdateSettings(with_defaults_for(state.settings, ["hf_token"])), at)
     _note_lock_change(state, state.lock, command.lock)
-    if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
-        state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
+    has_same_password = state.lock and command.lock and state.lock.password_hash == command.lock.password_hash
+    if not has_same_password:
+        state.invitations = {key: Invitation(0, invitation.used) for key, invitation in state.invitations.items()}
     state.lock = command.lock
     state.access_version += 1
     return None
 
 
 def _note_lock_change(state: ClusterState, old: Lock | None, new: Lock | None) -> None:
+    """Add the events for a change of the lock: locked, unlocked, a new password, or created and revoked tokens."""
     if old and new and old.signing_key == new.signing_key:
         if old.password_hash != new.password_hash:
             state.note(Kind.PASSWORD_CHANGED)

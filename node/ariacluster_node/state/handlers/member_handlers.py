@@ -31,7 +31,7 @@ LOCKED = Refusal("forbidden", "join.locked")
 
 
 def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
-    """Return why `Admit` would be refused at this time, if it would."""
+    """Return the refusal that this `Admit` command would get at the time `at`; None if it would be accepted."""
     if command.invitation:
         if (invitation := state.invitations.get(command.invitation)) is None:
             return Refusal("forbidden", "join.wrong_code")
@@ -52,9 +52,9 @@ def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
             state.put_member(state.members.get(companion.id) or msgspec.structs.replace(companion, joined_at=at))
     if command.member.id in state.members:
         return None
-    # It must not vote before it has a log, which it reports by registering.
+    # The new node must not vote before it has the log. It registers once it has caught up, which gives it its vote.
     state.put_member(msgspec.structs.replace(command.member, joined_at=at, joining=True, vote_released=True))
-    _succeed_at_same_address(state, command.member)
+    _replace_members_at_same_address(state, command.member)
     state.note(Kind.NODE_JOINED, command.member.id)
     return None
 
@@ -98,7 +98,7 @@ def _unregister(state: ClusterState, command: Unregister, at: int) -> Outcome:
     if member:
         state.note(Kind.NODE_LEFT, command.node)
         if successor := successor_of(state, member):
-            _succeed(state, member, successor)
+            _replace_member(state, member, successor)
         state.drop_member(command.node)
     state.put_removed_member(removed)
     redirection = delivery_rules.Redirection(state.members.values(), [removed])
@@ -107,39 +107,50 @@ def _unregister(state: ClusterState, command: Unregister, at: int) -> Outcome:
     return update_settings(state, UpdateSettings(settings, owners=owners), at)
 
 
-def _succeed_at_same_address(state: ClusterState, new: Member) -> None:
-    """Let a new member succeed those with its name, address and port: it is the same machine with an empty data folder."""
+def _replace_members_at_same_address(state: ClusterState, new: Member) -> None:
+    """Let a new member take the place of older ones with the same name, address and port.
+
+    It is the same machine, which has got a new id because its data folder was emptied.
+    """
     for old in _namesakes(state, new):
         if old.api_address == new.api_address:
-            _succeed(state, old, state.members[new.id])
+            _replace_member(state, old, state.members[new.id])
 
 
 def successor_of(state: ClusterState, old: Member) -> Member | None:
-    """Return the member that succeeds an offline one when that is removed: the only other one with its name. The machine may
-    have a new address, too."""
+    """Return the member that takes the place of an offline member when that one is removed, if any.
+
+    The successor is the only other member with the same name: probably the same machine, with a new id and perhaps a new
+    address.
+    """
     others = _namesakes(state, old)
     return others[0] if (old.lost_since or old.vote_released) and len(others) == 1 else None
 
 
 def _reclaim_aliases(state: ClusterState, member: Member) -> None:
-    """Take the name and id of a running member from the aliases of the others."""
+    """Remove a running member's name and id from all aliases, so that they refer to that member alone."""
     for other in state.members.values():
         kept = tuple(alias for alias in other.aliases if alias not in (member.id, member.name))
         state.put_member(msgspec.structs.replace(other, aliases=kept))
 
 
 def add_aliases(state: ClusterState, node: str, aliases: Iterable[str]) -> None:
-    """Give a member those aliases that are not the name of any member."""
+    """Add aliases to a member, except those that are the current name of any member."""
     taken = {member.name for member in state.members.values()}
     state.put_member(state.members[node].with_aliases(alias for alias in aliases if alias not in taken))
 
 
 def _namesakes(state: ClusterState, member: Member) -> list[Member]:
-    return [one for _, one in sorted(state.members.items()) if one.name == member.name and one.id != member.id]
+    """Return the other members that have the same name as this one, sorted by id."""
+    members = (other for _, other in sorted(state.members.items()))
+    return [other for other in members if other.name == member.name and other.id != member.id]
 
 
-def _succeed(state: ClusterState, old: Member, new: Member) -> None:
-    """Pass on the references to `old`, and in the same download folder its partial downloads. The worker moves their files."""
+def _replace_member(state: ClusterState, old: Member, new: Member) -> None:
+    """Let `new` take the place of `old`, so that tasks and settings that name `old` apply to `new`.
+
+    If both have the same download folder, `new` also gets the partial downloads. Its worker moves their files.
+    """
     add_aliases(state, new.id, (*old.aliases, old.id))
     if old.folder != new.folder:
         return
@@ -152,7 +163,9 @@ def _mark_lost(state: ClusterState, command: MarkLost, _at: int) -> Outcome:
     known = state.members.get(command.node)
     kind: Kind | None = Kind.NODE_BACK
     if known and known.vote_released:
-        kind = None  # it has said that it leaves, and it registers when it is back
+        kind = (
+            None  # `ReleaseVote` has already added the event for the stop, and `Register` adds the one for the return.
+        )
     elif command.since:
         kind = Kind.NODE_STOPPED if known and known.absence == "asleep" else Kind.NODE_LOST
     return _update_member(state, command.node, kind, lost_since=command.since)
@@ -185,13 +198,15 @@ def _set_folder(state: ClusterState, command: SetFolder, _at: int) -> Outcome:
 
 
 def _update_member(state: ClusterState, node: str, kind: Kind | None, **fields: Any) -> Outcome:
+    """Set fields of a member. If that changes anything and `kind` is given, add an event of that kind."""
     known = state.members.get(node)
     if known is None:
         return _no_such_node(state, node)
     if (changed := msgspec.structs.replace(known, **fields)) != known:
         state.put_member(changed)
         if kind:
-            state.note(kind, node, "asleep" if kind is Kind.NODE_STOPPED and changed.absence == "asleep" else "")
+            is_asleep = kind is Kind.NODE_STOPPED and changed.absence == "asleep"
+            state.note(kind, node, "asleep" if is_asleep else "")
     return None
 
 

@@ -38,7 +38,7 @@ from ariacluster_node.state.traffic_usage import merge_usage
 def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
     if member.id in state.removed_members and command.source in state.merged_clusters:
-        return None  # A node that follows a recovery late must not bring back one that was removed since.
+        return None  # A node that joins the recovered cluster late must not bring back a member that was removed since.
     if known is None:
         if state.lock and (not command.recovers or command.source in state.merged_clusters):
             return LOCKED
@@ -46,7 +46,7 @@ def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outco
     elif command.source not in state.merged_clusters and (known.limits, known.drain_until) == (NodeLimits(), None):
         state.put_member(msgspec.structs.replace(known, limits=member.limits, drain_until=member.drain_until))
     if known and command.source not in state.merged_clusters:
-        add_aliases(state, known.id, member.references)  # a backup may be restored under another name
+        add_aliases(state, known.id, member.references)  # A backup may have been restored under another node name.
     return None
 
 
@@ -61,7 +61,7 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
         return None
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
     if command.last_event is None:
-        # The other cluster may be a stranger's, so it sets only what he could set here.
+        # The other cluster may be a stranger's, so it may bring only the settings that a stranger could change here.
         refused = [name for name in sensitive_values(command.settings) if state.lock or needs_owner(name)]
         settings = merge_rules.combine_settings(state.settings, with_defaults_for(command.settings, refused))
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
@@ -95,7 +95,8 @@ def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
     known, task = state.tasks.get(command.imported.id), command.imported
     if command.replaces is not None and command.replaces != merge_rules.task_hash(known):
         return Refusal("conflict", message_about(task, "refused.edited"))
-    state.latest_at = max(state.latest_at, task.updated_at)  # the other cluster had its own time
+    # The other cluster's clock may have been ahead. `check_deadlines` then notices that, and corrects the deadlines.
+    state.latest_at = max(state.latest_at, task.updated_at)
     if known is None:
         state.put(msgspec.structs.replace(task, seq=state.next_seq))
         state.next_seq += 1

@@ -22,22 +22,22 @@ from ariacluster_node.state.commands import (
 )
 
 MAX_SHOWN_SETTING_CHARS = 80
-"""An event has room for several values of this length."""
+"""The length at which a setting's value is cut in the history, so that one event has room for several settings."""
 
 
 def update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
+    """Replace the cluster settings, record who has set the sensitive ones, and add an event if any has changed."""
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
     if not state.lock and command.settings.hf_token not in ("", state.settings.hf_token):
-        return Refusal(
-            "conflict", "input.hub_token_needs_lock"
-        )  # The cluster was unlocked since the request was checked.
+        # The cluster was unlocked after the API had checked the request.
+        return Refusal("conflict", "input.hub_token_needs_lock")
     before, after = sensitive_values(state.settings), sensitive_values(command.settings)
     unchanged = {name: node for name, node in state.setting_owners.items() if before.get(name) == after.get(name)}
     state.setting_owners = {name: node for name, node in (unchanged | command.owners).items() if name in after}
     if changed := command.settings.changed_fields(state.settings):
         state.settings = command.settings
-        # Nobody is notified of events from before they asked for them.
+        # A new target, or a new choice of events, starts with the next event instead of getting the whole history.
         known = {} if "notify_on" in changed else state.notified
         state.notified = {target: known.get(target, state.history.seq) for target in state.settings.notify_targets}
         state.note(Kind.SETTINGS_CHANGED, detail="\n".join(_setting_line(state, name) for name in changed))
@@ -60,7 +60,7 @@ def _setting_line(state: ClusterState, name: str) -> str:
 
 
 def _delete_copies_of_hub_token(state: ClusterState) -> None:
-    """The mirror's downloads have the token in their headers, and would go on using it."""
+    """Remove the Hugging Face token from the headers of the mirror's groups, which would otherwise go on using it."""
     for task in [state.tasks[task_id] for task_id in state.groups]:
         if task.is_mirrored and task.spec.headers:
             state.put(msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, headers=())))

@@ -1,7 +1,4 @@
-"""Handlers of the commands about tasks. Called only by `state_machine.apply`, which finds the task.
-
-Each takes the state, the task, the command and the proposer's time (ms), and returns None or a refusal.
-"""
+"""Apply the commands that add, assign, run, change and end a task."""
 
 from collections.abc import Callable
 from typing import Any
@@ -69,16 +66,18 @@ from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.state.redownload import without_files
 
 MAX_TASKS = 250_000
-"""Limit of tasks, because every node keeps all of them in memory: about 2 KB each."""
+"""The most tasks that a cluster accepts, because every node keeps all of them in memory: about 2 KB each."""
 
 MAX_SPEC_BYTES = 256 * 1024 * 1024
-"""Limit of the size of all requested tasks, for the same reason."""
+"""The limit for the total size of all task specs, because every node keeps them in memory."""
 
 
 def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
+    """Add a new task to the state, unless the request is a repetition, a duplicate or over the limits."""
     known = state.tasks.get(command.task)
     if known is not None:
-        is_repeated = known.spec == command.spec or known.request_hash == command.request_hash != 0
+        is_same_request = command.request_hash != 0 and known.request_hash == command.request_hash
+        is_repeated = known.spec == command.spec or is_same_request
         return None if is_repeated else Refusal("task_exists", message("refused.task_exists", id=command.task))
     if command.task in state.removed_ids:
         return Refusal("task_removed", message("refused.task_removed", id=command.task))
@@ -94,7 +93,8 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         return source
     if len(state.tasks) >= MAX_TASKS or state.spec_bytes >= MAX_SPEC_BYTES:
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
-    # After a submit from a clock far in the future, the time must go back: else tasks would never age again.
+    # This time doesn't follow a clock that is slightly behind. But it must go back after a submit from a clock far in the
+    # future, or all later tasks would get the same time, and low priorities would starve.
     if not 0 <= state.latest_submit_at - at <= AGE_MS:
         state.latest_submit_at = at
     task = Task(
@@ -126,7 +126,9 @@ def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: in
     validator, document = command.validator or task.validator, command.document or task.linked_document
     updated = msgspec.structs.replace(task, size=size, validator=validator, linked_document=document)
     if task.size not in (0, size) or task.validator not in ("", updated.validator):
-        updated = msgspec.structs.replace(updated, spare_nodes=())  # parts of another file
+        updated = msgspec.structs.replace(
+            updated, spare_nodes=()
+        )  # The file has changed, so their partial data is useless.
     if updated != task:
         state.put(updated)
     return None
@@ -136,28 +138,30 @@ def _record_document(state: ClusterState, task: Task, command: RecordDocument, a
     fields: dict[str, Any] = {"linked_document": command.document, "size": max(0, command.size), "validator": ""}
     if command.document.kind == "torrent" and task.metadata is None:
         fields |= {"metadata": command.metadata, "checkpoint": None}
-        if (paths := task.spec.client_paths) and paths.out:  # a folder in `out` is for the torrent, not for its content
+        # In aria2, a folder in the option `out` applies to the .torrent file, not to the torrent's content.
+        if (paths := task.spec.client_paths) and paths.out:
             fields["spec"] = msgspec.structs.replace(task.spec, dir=paths.folder)
     if task.spec.options.get("pause-metadata") == "true" and not (task.metadata or task.linked_document):
-        # Without data, any node can resume it, also if this one is gone by then.
+        # Unless there is progress to keep, untie the task from this node, so that any node can resume it later.
         return state.transition(task, "pause", at, reason="", **fields, **({} if task.checkpoint else NO_DATA))
     state.put(msgspec.structs.replace(task, updated_at=at, **fields))
     return None
 
 
 def _linked_document_for(task: Task, new: TaskSpec) -> Document | None:
-    """Return the document behind the task's link if it is still valid for the `new` spec."""
+    """Return the torrent or Metalink that the task's link has led to, if it is still valid for the `new` spec."""
     old, document = task.spec, task.linked_document
-    if document is None or (old.urls, old.checksum) != (new.urls, new.checksum):  # a checksum refers to the link's file
+    # A checksum refers to the file behind the link, which is the document itself.
+    if document is None or (old.urls, old.checksum) != (new.urls, new.checksum):
         return None
-    # A new proxy could read its passkeys.
+    # A new proxy could read the tracker passkeys in the document.
     return None if document.has_secrets and not credential_detection.has_same_route(old, new) else document
 
 
 def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
-    if refusal := _refuse_assignment(state, command, task) or state.transition(
-        task, "assign", at, **_placed(state, task, command)
-    ):
+    if refusal := _refuse_assignment(state, command, task):
+        return refusal
+    if refusal := state.transition(task, "assign", at, **_assignment_fields(state, task, command)):
         return refusal
     failure_handlers.send_probe(state, task, command.node, at)
     return None
@@ -172,7 +176,7 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
         return Refusal("invalid_transition", message_about(task, "refused.finished", state=task.state))
     if task.state is TaskState.PENDING and state.downloads_left() <= 0:
         return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
-    return state.transition(task, "move", at, **_placed(state, task, command))
+    return state.transition(task, "move", at, **_assignment_fields(state, task, command))
 
 
 def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
@@ -186,18 +190,19 @@ def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) 
     return None
 
 
-def _placed(state: ClusterState, task: Task, command: Assign | Move) -> dict[str, Any]:
+def _assignment_fields(state: ClusterState, task: Task, command: Assign | Move) -> dict[str, Any]:
+    """Return the fields of a task that change when it is assigned or moved to a node."""
     if task.listing:
         task = keepers.with_downloader(task, state.members[command.node].folder)
-    with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
+    nodes_with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
     data_node = task.data_node if command.transfer else None
-    if data_node is None and command.node in with_data:
+    if data_node is None and command.node in nodes_with_data:
         data_node = command.node
     return {
         "attempt": command.attempt,
         "node": command.node,
         "data_node": data_node,
-        "spare_nodes": tuple(node for node in with_data if node not in (command.node, data_node)),
+        "spare_nodes": tuple(node for node in nodes_with_data if node not in (command.node, data_node)),
         "copies": task.copies,
         "connections": command.connections,
         "reason": command.reason,
@@ -239,7 +244,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
         refusal = Refusal("conflict", message_about(task, "refused.edited"))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
-    expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
+    expired = [origin for origin in origins_of(task.spec) if origin in state.holds and state.holds[origin].until <= at]
     if expired:
         state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in expired}
     failure_handlers.record_reachable(state, task, at)
@@ -250,7 +255,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
 
 
 def _has_outgrown(task: Task, result: Result) -> bool:
-    """Return whether the mirror has added files to the group since its attempt has ended with this result."""
+    """Return whether the Hugging Face mirror has added files to the group that this result doesn't include."""
     return task.is_mirrored and task.listing is not None and result.file_count < task.listing.file_count
 
 
@@ -259,9 +264,8 @@ def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier,
         return state.stale_attempt(task, command.attempt)
     if command.files_hash not in (0, file_handlers.files_hash(task.spec)):
         return Refusal("conflict", message_about(task, "refused.edited"))
-    if (member := state.members.get(command.node)) is None or not member.may_run(
-        task.spec.node, task.spec.tags.items()
-    ):
+    member = state.members.get(command.node)
+    if member is None or not member.may_run(task.spec.node, task.spec.tags.items()):
         return Refusal("conflict", message_about(task, "refused.wrong_node", node=state.name_of(command.node)))
     task = msgspec.structs.replace(task, node=command.node, reason=message("released.completed", n=command.attempt))
     return file_handlers.add_files(state, task, command.result, command.copy, at)
@@ -277,6 +281,7 @@ def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Ou
 
 
 def _needed_elsewhere(task: Task) -> tuple[tuple[str, int], ...]:
+    """Return the task's `needed_space` without the entry for its current node."""
     return tuple((node, size) for node, size in task.needed_space if node != task.node)
 
 
@@ -289,7 +294,7 @@ def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> O
 
 
 def _record_seeding(state: ClusterState, task: Task, command: RecordSeeding, _at: int) -> Outcome:
-    # The last counts arrive after a user has paused or stopped it.
+    # The task need not be seeding any more: the final numbers arrive after a user has paused or stopped the seeding.
     if task.attempt != command.attempt or task.result is None:
         return state.stale_attempt(task, command.attempt)
     uploaded, seeded_s = max(task.uploaded, command.uploaded), max(task.seeded_s, command.seeded_s)
@@ -345,7 +350,8 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
 
 def _forget_outages(state: ClusterState, task: Task) -> Outcome:
     """Forget that the task's origins were unreachable, because a user wants it to start now."""
-    if not state.outages.keys().isdisjoint(origins := origins_of(task.spec)):
+    origins = origins_of(task.spec)
+    if not state.outages.keys().isdisjoint(origins):
         state.outages = {origin: known for origin, known in state.outages.items() if origin not in origins}
     return None
 
@@ -357,7 +363,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
     spec = msgspec.structs.replace(spec, document=None)
     if command.headers is not None:
         spec = msgspec.structs.replace(spec, headers=command.headers)
-    # The validator belongs to the old links. The user claims that the file is the same.
+    # The ETag of the old links says nothing about the new ones, so it is cleared. The user claims that the file is the same.
     return state.transition(
         task,
         "relink",
@@ -385,11 +391,11 @@ def _sync(state: ClusterState, task: Task, command: Sync, at: int) -> Outcome:
     pause_reason = task.reason if task.state is TaskState.PAUSED else ""
     position = task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority)
     folders = folders_of(state.members)
-    task = keepers.with_heirs(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
-    for twin_id in command.absorbs:
-        if twin_id != task.id and (twin := state.tasks.get(twin_id)) and _is_same_group(twin.spec, new):
-            task = keepers.with_keepers(task, keeping_folders(twin, folders))
-            state.drop(twin)
+    task = keepers.with_stand_in_keepers(msgspec.structs.replace(task, spec=new, queue_position=position), folders)
+    for absorbed_id in command.absorbs:
+        if absorbed_id != task.id and (absorbed := state.tasks.get(absorbed_id)) and _is_same_group(absorbed.spec, new):
+            task = keepers.with_keepers(task, keeping_folders(absorbed, folders))
+            state.drop(absorbed)
     _run_again(state, keepers.with_request(task, named_folders(command.deliver_to, folders)), at)
     return state.transition(state.tasks[task.id], "pause", at, reason=pause_reason, not_before=0) if is_paused else None
 
@@ -405,26 +411,30 @@ def _record_sync_check(state: ClusterState, task: Task, command: RecordSyncCheck
 
 
 def _without_sync_problem(task: Task) -> Task:
-    """Return a group that a user has synced or edited. The next check comes at once, and tells whether that has helped."""
+    """Return the group without its recorded sync problem, because a user has just synced or edited it.
+
+    The next scheduled check is due at once, and shows whether the problem is gone.
+    """
     if not task.sync_problem:
         return task
     return msgspec.structs.replace(task, sync_check=SyncCheck(at=task.last_sync_check.at, must_repeat=True))
 
 
 def _is_same_group(old: TaskSpec, new: TaskSpec) -> bool:
-    """Return whether both are groups with the same source and folder. Their logins may differ."""
+    """Return whether both specs are groups with the same source and target folder. Their logins may differ."""
     has_same_source = list(map(normalize_url, old.urls)) == list(map(normalize_url, new.urls))
     return bool(old.group and new.group) and has_same_source and old.path == new.path
 
 
 def _lacks_files(group: Task, folders: Folders) -> bool:
-    """Return whether a retry must run the group again."""
+    """Return whether a retry must run the group again: it has failed, was canceled, is delivering, or has a damaged copy."""
     if group.state is not TaskState.COMPLETED:
         return group.state in FINAL or group.state is TaskState.DELIVERING
     return any(copy.state is CopyState.DAMAGED and not copy.surplus and copy.folder in folders for copy in group.copies)
 
 
 def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
+    """Make a group pending again, so that its next attempt fetches the files that its keepers lack."""
     fields = _reset_attempts(group, group.spec) | {"not_before": _not_before(group.spec.not_before, at)}
     reopened = without_files(state, group, at)
     return state.transition(reopened, "sync", at, **fields) or _forget_outages(state, group)
@@ -439,18 +449,17 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     if old == new:
         return None
     has_same_links = _is_same_group(old, new) if old.group else old.urls == new.urls
-    if (
-        spec_hash(old) != command.expected_hash
-        or not has_same_links
-        or task.listing != (new.group and new.group.listing)
-    ):
+    has_same_listing = task.listing == (new.group and new.group.listing)
+    if spec_hash(old) != command.expected_hash or not has_same_links or not has_same_listing:
         return Refusal("conflict", message_about(task, "refused.edited"))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
     task = _without_sync_problem(task)
     if task.listing and new.deliver_to != old.deliver_to:
         folders = folders_of(state.members)
-        task = keepers.with_targets(keepers.with_heirs(task, folders), named_folders(new.deliver_to, folders))
+        task = keepers.with_targets(
+            keepers.with_stand_in_keepers(task, folders), named_folders(new.deliver_to, folders)
+        )
         task = file_handlers.as_delivering(state, task)
     if task.result and not task.listing:
         return file_handlers.edit_delivery(state, task, new, at)
@@ -466,7 +475,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     if command.size is not None:
         fields["size"] = max(0, command.size)
     elif task.torrent and not same_selection(old.options, new.options):
-        fields["size"] = 0  # the proposer did not know the torrent yet
+        fields["size"] = 0  # The proposing node didn't know the torrent yet, so it sent no new size.
     if task.assigned_to is not None and _must_restart(state, task, new):
         return state.transition(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
     state.put(msgspec.structs.replace(task, updated_at=at, **fields))
@@ -474,26 +483,28 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
 
 
 def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
-    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter."""
+    """Return whether an edit is allowed for a downloaded task.
+
+    It may change only the delivery, the options for seeding, and limits that no longer matter.
+    """
     old = task.spec
-    # A new proxy could read the passkeys in its torrent.
+    # A new proxy could read the tracker passkeys in the task's torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
     if task.state not in DOWNLOADED:
         return False
     if task.seeding:
         is_allowed = have_same_files(old.options, new.options)
-    else:  # aria2 clients see a delivery as an active download, but it is too late to seed
+    else:
+        # aria2 clients see a delivery as an active download, so they may change its limits. But it is too late to seed.
         is_same = start_options(old.options) == start_options(new.options)
         is_allowed = (
             task.state is TaskState.DELIVERING and is_same and not (task.torrent and wants_seeding(new.options))
         )
     options = new.options if is_allowed and is_safe else old.options
-    return (
-        msgspec.structs.replace(
-            old, deliver_to=new.deliver_to, copies=new.copies, client_paths=new.client_paths, options=options
-        )
-        == new
+    permitted = msgspec.structs.replace(
+        old, deliver_to=new.deliver_to, copies=new.copies, client_paths=new.client_paths, options=options
     )
+    return permitted == new
 
 
 def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:
@@ -506,12 +517,10 @@ def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePositi
 
 
 def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
-    """Return whether a running attempt must be restarted because aria2's options changed or the node no longer
-    qualifies."""
+    """Return whether the `new` spec needs a new attempt, because aria2's request changes or the node no longer qualifies."""
     old = task.spec
-    # `dir` and `out` don't count: the file gets its name when it is published.
-    if (start_options(old.options), old.headers, old.checksum) != (
-        start_options(new.options),
+    # A change of `dir` or `out` needs no restart, because the file gets its final name only when it is complete.
+    if start_options(old.options) != start_options(new.options) or (old.headers, old.checksum) != (
         new.headers,
         new.checksum,
     ):
@@ -521,7 +530,9 @@ def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
 
 
 def _reset_attempts(task: Task, new: TaskSpec) -> dict[str, Any]:
-    torrent = task.torrent and _linked_document_for(task, new)  # the mirrors of a Metalink may be why it has failed
+    """Return the fields that clear a task's failures before it is retried with the `new` spec."""
+    # A torrent is kept. A Metalink is fetched again, because its mirrors may be the reason for the failure.
+    torrent = task.torrent and _linked_document_for(task, new)
     return {"failures": (), "failed_attempts": 0, "reason": "", "linked_document": torrent}
 
 
@@ -532,7 +543,7 @@ def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outco
 
 
 def _not_before(requested: int, at: int) -> int:
-    """Return the requested time if it is in the future, else 0 (at once)."""
+    """Return the start time that a user has requested if it is after `at`; otherwise 0, which means at once."""
     return requested if requested > at else 0
 
 
