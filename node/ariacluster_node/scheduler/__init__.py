@@ -4,6 +4,6 @@ Entry point: `loop.py` runs on the leader and proposes the result of `decisions.
 
 Invariants:
 - A decision depends only on the state and the nodes' reports, so a new leader continues where the old one stopped.
-- Its cost follows the tasks that it assigns, not those that wait.
-- Every pending task can say why it waits (`placement.py`).
+- The cost of a decision grows with the tasks that it assigns, not with those that wait.
+- For every pending task, `placement.explain` can say why it waits.
 """

@@ -1,11 +1,11 @@
 """Decide which downloads need attention: those that can't go on without the user, and finished ones whose files are lost.
 
-A download doesn't need it while it waits for something that ends by itself, such as a slot, a node that sleeps, a busy server
-or a short outage. Nor does it if the user has asked for the wait, with a pause, a start time, a limit or a drain. A node that
-is offline or broken is a problem of its own in the status, and its downloads are not counted on top of that.
+A download needs no attention while it waits for something that ends by itself, such as a slot, a node that sleeps, a busy
+server or a short outage. Nor does it if the user has asked for the wait, with a pause, a start time, a limit or a drain. A node
+that is offline or broken is a separate problem in the status, and its downloads are not counted on top of that.
 
-`concern_of` reduces a task to the facts that matter, and `Judge` compares those with the cluster. Most tasks share their
-facts, so `tasks.attention_index` can count them without looking at each.
+`concern_of` reduces a task to the facts that matter, and `Judge` compares those with the cluster. Most tasks share their facts,
+so `tasks.attention_index` can count them without looking at each.
 """
 
 import shlex
@@ -31,15 +31,16 @@ from ariacluster_node.state.retry import (
 )
 
 UNKNOWN_HOST_MS = 30_000
-"""A name that is not found for this long, and has never answered, is probably misspelled."""
+"""A task needs attention if its host name was not found for this long, and has never answered: it is probably misspelled."""
 
 LONG_OUTAGE_MS = 30 * 60_000
-"""Any other server may be unreachable for this long: enough for it, or for your router, to restart after an update."""
+"""A task needs attention if its server has been unreachable for this long, longer than a restart of a server or router."""
 
 DUE_STEP_MS = 10_000
-"""Deadlines are rounded up to this, so that tasks which fail together share their `Concern`."""
+"""`Concern.server_due` is rounded up to a multiple of this, so that tasks that fail together get an equal `Concern`."""
 
 RETRY_HELPS = frozenset({Trouble.FAILED, Trouble.LOST})
+"""The kinds of trouble for which the advice to the user is simply to retry the task."""
 
 _WAITING = (TaskState.PENDING, TaskState.QUEUED)
 
@@ -48,21 +49,24 @@ class Concern(NamedTuple):
     """The facts about a task that decide whether it needs attention, apart from the outages of its servers."""
 
     certain: Trouble | None = None
-    """The trouble that it has, whatever happens in the cluster."""
+    """The trouble that the task has in any case, whatever the state of the cluster, such as having failed."""
     folders: frozenset[str] | None = None
     """For a completed task: the download folders that have all its files."""
     deliver_to: str | None = None
-    """The target that its files have yet to reach."""
+    """The target that the task's files have yet to reach, if any."""
     requirements: Requirements = NO_REQUIREMENTS
-    """For a pending task: what its node must have."""
+    """For a pending task: the conditions that a node must meet to run it."""
     server_due: int = 0
-    """When it will have waited too long for servers that only its own failures tell about (ms since the epoch), or 0."""
+    """When the task will have waited too long for an unreachable server, in ms since the epoch; 0 if it doesn't wait.
+
+    This is set only for a Metalink or a list of links, for whose servers the cluster tracks no outages.
+    """
     is_outdated: bool = False
-    """For a completed group: its last scheduled check has found a problem."""
+    """For a completed group: whether its last scheduled check of the source has found a problem."""
 
 
 def concern_of(task: Task) -> Concern | None:
-    """Return the facts about the task; None if it can't need attention in its present state."""
+    """Return the facts that decide whether the task needs attention; None if it can't need any in its present state."""
     if task.hidden or task.state is TaskState.CANCELED or task.is_dry_run:
         return None
     if task.state is TaskState.FAILED:
@@ -97,9 +101,9 @@ def _trouble_of_failed(task: Task) -> Trouble:
 
 
 def _concern_of_paused(task: Task) -> Concern | None:
-    if task.reason:  # A pause by the user has no reason.
+    if task.reason:  # The cluster has paused the task, because a user's pause sets no reason.
         return Concern(Trouble.HELD)
-    # An aria2 client chooses the files by itself.
+    # A task of an aria2 client needs no attention here, because that client selects the files.
     return Concern(Trouble.CHOICE) if file_choice(task) == "ready" and not task.spec.from_rpc else None
 
 
@@ -109,32 +113,36 @@ def _was_taken_by_client(task: Task) -> bool:
 
 
 def _server_due(task: Task) -> int:
-    """Return `Concern.server_due`. The cluster tracks no outages for the servers in a Metalink or in a list of links."""
+    """Return when a Metalink or list of links will have waited too long for its servers; 0 for other tasks."""
     failure = connection_failure(task) if task.state in _WAITING else None
     if failure is None or origins_of(task.spec):
         return 0
     due = failure.since + _patience_ms(failure.message, has_answered=failure.fetched > 0)
-    return -(-due // DUE_STEP_MS) * DUE_STEP_MS
+    return (due + DUE_STEP_MS - 1) // DUE_STEP_MS * DUE_STEP_MS
 
 
 def _patience_ms(error: str, *, has_answered: bool) -> int:
+    """Return how long a server may be unreachable with this error before its tasks need attention."""
     return UNKNOWN_HOST_MS if not has_answered and is_unknown_host(error) else LONG_OUTAGE_MS
 
 
 def awaited_origins(task: Task) -> tuple[str, ...]:
-    """Return the servers of which the task needs one in order to start; empty if it doesn't wait for its start."""
+    """Return the servers of which the task needs at least one in order to start; empty if it is not waiting to start."""
     is_scheduled = 0 < task.not_before <= task.spec.not_before
     return origins_of(task.spec) if task.state in _WAITING and not is_scheduled and not counts_tries(task) else ()
 
 
 def answered_origin(task: Task) -> str:
-    """Return the server that is known to have answered the task, if any. Of several mirrors, any may be misspelled."""
+    """Return the task's origin server if it is known to have answered; otherwise an empty string.
+
+    With several mirrors the result is always empty, because it is unknown which of them has answered.
+    """
     origins = origins_of(task.spec) if task.size or task.result else ()
     return origins[0] if len(origins) == 1 else ""
 
 
 class Judge:
-    """Finds the trouble of tasks in the cluster as it is at `now` (ms since the epoch)."""
+    """Decides whether tasks need attention, given the nodes and outages of the cluster at `now` (ms since the epoch)."""
 
     def __init__(self, state: ClusterState, candidates: Sequence[Candidate], now: int) -> None:
         self._state = state
@@ -175,12 +183,12 @@ class Judge:
 
 
 def _removed_names(state: ClusterState) -> dict[str, str]:
-    """Return the names of the removed nodes by each id and name that means them."""
+    """Return a mapping from each id, name and alias of a removed node to that node's name."""
     return {reference: node.name for node in state.removed_members.values() for reference in node.references}
 
 
 def advice_for(state: ClusterState, task: Task, trouble: Trouble) -> str:
-    """Return the message that names the command for a trouble that a retry doesn't help."""
+    """Return the message that tells the user which CLI command solves the task's trouble. This is not for `RETRY_HELPS`."""
     if trouble is Trouble.NO_TARGET and (node := _removed_names(state).get(task.spec.deliver_to or "")):
         return message("attention.advice.removed_target", name=name_of(task), node=node, argument=shlex.quote(node))
     if trouble is Trouble.OUTDATED:
@@ -205,8 +213,9 @@ def setting_problems(state: ClusterState) -> list[str]:
     rules = parse_rules(settings.delivery_rules)
     names = _removed_names(state)
     wanted = [settings.deliver_to, *(rule.deliver_to for rule in rules)]
-    if removed := next((names[one] for one in wanted if one in names and not targets(one, members)), None):
-        # One command mends all settings and downloads that name a removed node.
+    removed_targets = (names[target] for target in wanted if target in names and not targets(target, members))
+    if removed := next(removed_targets, None):
+        # One message is enough, because one CLI command corrects all settings and downloads that name a removed node.
         return [message("attention.removed_target", node=removed, name=shlex.quote(removed))]
     problems = []
     if settings.deliver_to and not targets(settings.deliver_to, members):

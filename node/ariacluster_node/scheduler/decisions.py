@@ -1,7 +1,7 @@
-"""Decide which tasks to assign, move, release and remove. Run by the leader; keeps nothing between calls.
+"""Decide which tasks to assign, move, release and remove. The leader runs this, and keeps nothing between calls.
 
-Level-triggered: called again after its commands were applied, it proposes nothing. If a response was lost, it proposes
-the same commands again, which the state machine applies only once.
+The decision is level-triggered: called again after its commands were applied, it proposes nothing. If a response was lost, it
+proposes the same commands again, which the state machine applies only once.
 """
 
 import math
@@ -25,7 +25,7 @@ from ariacluster_node.scheduler.placement import (
     PREFETCH_S,
     Candidate,
     Choice,
-    candidate,
+    build_candidate,
     choose,
     estimated_size,
     hold_for,
@@ -41,42 +41,49 @@ from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue
 from ariacluster_node.state.retry import counts_tries
 
 MAX_COMMANDS = 64
-"""Commands per decision. Each has about 200 bytes, so a proposal stays well below 32 KB."""
+"""The most commands in one decision. Each has about 200 bytes, so their proposal stays well below 32 KB."""
 
 NEARLY_DONE_S = 5.0
-"""A download that needs no longer than this is finished where it is instead of being moved."""
+"""A download that needs at most this many more seconds may finish on a draining node instead of being moved."""
 
 SWITCH_S = 2.0
-"""Seconds that a download loses when it switches to other partial data."""
+"""Seconds that a download loses when it stops, and continues from the partial data of another node."""
 
 SOON_S = 1.0
-"""A waiting task is not moved if it starts within this time, or if moving it gains no more than this."""
+"""A task that waits on a node is not moved if it will start within this many seconds, or if a move would gain no more."""
 
 LINK_ESTIMATE_S = 30.0
-"""If a task would finish within this time where it waits, its expected end decides about a move, not its start: a free
-slot does not help if the link is saturated. Link utilization is only an estimate, so longer tasks always use a free
-slot."""
+"""A waiting task that would need more than this many seconds to finish on its node moves to any free slot elsewhere.
+
+A shorter task moves only if it would finish earlier there, because a free slot doesn't help if that node's connection is
+saturated. Longer tasks skip this comparison, because the load of a connection is only an estimate.
+"""
 
 MAX_LOOKAHEAD = 16
-"""Pending tasks to look at when no node has room for them."""
+"""How many tasks at the head of the queue are checked for overtaking tasks of lower priority on full nodes."""
 
 OVERTAKING_TASKS = 8
-"""Tasks that may wait on a node ahead of those of lower priority. With too few, aria2 starts those in between; with too many,
-urgent tasks wait on a slow node."""
+"""How many urgent tasks a node gets beyond its slots, to wait ahead of its tasks of lower priority.
+
+With too few, aria2 starts low-priority tasks in between. With too many, urgent tasks wait on a slow node.
+"""
 
 RESTART_S = 30.0
-"""Maximum seconds between a crash and the release of the node's tasks, by which the node may have restarted."""
+"""The longest expected time, in seconds, between a node's crash and the release of its tasks.
+
+A node that has been running for longer than this before the release did not crash.
+"""
 
 LONG_HOLD_MS = 10_000
-"""If an origin is on hold for longer than this, its waiting tasks give up their slots."""
+"""If an origin server must be left alone for longer than this, the unstarted tasks for it give up their slots."""
 
 
 def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
-    """Return the members with their load as placement sees it."""
+    """Return each node with its current load and free space, as input for `placement.choose`."""
     views = list(nodes)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
     return [
-        candidate(
+        build_candidate(
             view,
             load=state.load_of(view.member.id),
             unwritten=state.expected_bytes(view.member.id) - _received_bytes(state, view),
@@ -93,18 +100,18 @@ def _received_bytes(state: ClusterState, view: NodeView) -> int:
     """Return the bytes that the node already has of its tasks of known size."""
     if (report := view.report) is None:
         return 0
-    here = (task for task_id in report.tasks if (task := state.tasks.get(task_id)))
-    return sum(task.size - _unwritten_bytes(task, report) for task in here if task.assigned_to == view.member.id)
+    reported = (state.tasks[task_id] for task_id in report.tasks if task_id in state.tasks)
+    return sum(task.size - _unwritten_bytes(task, report) for task in reported if task.assigned_to == view.member.id)
 
 
 def decide(
     state: ClusterState, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
 ) -> list[Command]:
-    """Return the commands to propose now (`now` in ms, `node_timeout` in seconds), at most `MAX_COMMANDS`; call again
-    for more.
+    """Return the commands that the leader should propose now: at most `MAX_COMMANDS`, so call it again for more.
 
-    The cost grows with the number of assignments times nodes and with the number of distinct requirements, not with the
-    number of tasks.
+    `now` is in ms since the epoch, and `node_timeout` in seconds. `guard` catches an error in the work for one task. The cost
+    grows with the number of assignments times nodes, and with the number of distinct requirements, but not with the number of
+    tasks.
     """
     return _Decision(state, nodes, now, node_timeout, guard).commands()
 
@@ -112,12 +119,12 @@ def decide(
 def decide_alone(
     state: ClusterState, queue: PendingQueue, me: NodeView, now: int, *, guard: TaskGuard = nullcontext
 ) -> list[Command]:
-    """Like `decide`, for the standalone node `me`: assign it the tasks of `queue` that it may run."""
+    """Return the commands with which the standalone node `me` assigns itself the tasks in `queue` that it may run."""
     return list(islice(_LocalDecision(state, [me], now, math.inf, guard).assign(queue), MAX_COMMANDS))
 
 
 class _Decision:
-    """One decision. It keeps track of its own assignments, which the state does not have yet."""
+    """One run of the scheduler. It keeps track of the assignments that it has made, which the state does not have yet."""
 
     def __init__(
         self, state: ClusterState, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
@@ -130,22 +137,27 @@ class _Decision:
         self._lost = {
             node for node, view in self._views.items() if view.silent_for is not None and view.silent_for > node_timeout
         }
+        """The ids of the nodes that have been silent for longer than `node_timeout`."""
         available = candidates(state, self._views.values())
-        self._nodes = {c.id: c for c in available if c.id not in self._lost}
+        self._nodes = {candidate.id: candidate for candidate in available if candidate.id not in self._lost}
         self._opened: dict[str, int] = {}
+        """The connections that this decision's assignments will open, by origin server."""
         self._probed: set[tuple[str, str]] = set()
+        """The pairs of node and origin server for which this decision has assigned a task that tests the connection."""
         self._assignments = state.assignments
-        self._downloads_left = state.downloads_left(self._views)  # a standalone node counts only its own
+        self._downloads_left = state.downloads_left(self._views)  # A standalone node counts only its own tasks.
         self._lengths: dict[str, _Lengths] = {}
 
     def commands(self) -> list[Command]:
-        # Release first, in a decision of its own: a released task may be more urgent than the pending ones.
+        """Return the commands of the most urgent step that has anything to do, at most `MAX_COMMANDS`."""
+        # Only the first step that has commands is used. Releases come first, and are committed before any assignment,
+        # because a released task may be more urgent than the pending ones.
         for part in (
             self._release(),
             self._end_seeding(),
             self._use_spares(),
-            self._unblock(),
-            self._keep_limit(),
+            self._release_blocked(),
+            self._enforce_max_downloads(),
             self._evacuate(),
             self.assign(self._state.queue),
             self._overtake(),
@@ -157,8 +169,10 @@ class _Decision:
         return []
 
     def _release(self) -> Iterator[Command]:
-        """Release the tasks of lost nodes. If this leader has never heard from a node, `silent_for` is None and the node
-        gets more time."""
+        """Take back the tasks of nodes that are lost or have left the cluster.
+
+        A node that this leader has never heard from has no `silent_for`, and gets more time.
+        """
         for node in self._state.busy_nodes():
             view = self._views.get(node)
             if view is not None and node not in self._lost:
@@ -181,43 +195,46 @@ class _Decision:
             yield from map(Expire, finished.expired(limit, folders_of(self._state.members), self._now))
 
     def _end_seeding(self) -> Iterator[Command]:
-        """End the seeding on nodes that can't do that themselves."""
+        """End the seeding of torrents whose node has left, or has been offline or without its disk for too long."""
         for node, task_ids in sorted(self._state.seeders.items()):
             if self._cannot_seed(node):
                 reason = message("seeding.ended", reason=message("seeding.no_node", node=self._state.name_of(node)))
-                yield from (StopSeeding(one, self._state.tasks[one].attempt, reason) for one in sorted(task_ids))
+                for task_id in sorted(task_ids):
+                    yield StopSeeding(task_id, self._state.tasks[task_id].attempt, reason)
 
     def _cannot_seed(self, node: str) -> bool:
         if (view := self._views.get(node)) is None:
             return True
         if node in self._lost:
             return 0 < view.member.lost_since < self._now - 1000 * MAX_INTERRUPTION_S
-        # A worker that has started without its disk waits for it.
+        # A node that has started without its disk runs no torrents while it waits for the disk, and can't end them itself.
         report = view.report
         return bool(view.member.folder_away and report and not report.tasks and report.uptime > MAX_INTERRUPTION_S)
 
     def _had_network_problem(self, task: Task) -> bool:
         """Return whether a node that seemed to have crashed during this task is back without having restarted."""
-        return any(
-            (view := self._views.get(failure.node)) is not None
-            and view.online
-            and view.report is not None
-            and view.report.uptime > (self._now - failure.at) / 1000 + RESTART_S
-            for failure in task.failures
-            if failure.ran >= 0
-        )
+        for failure in task.failures:
+            view = self._views.get(failure.node)
+            was_suspected_crash = failure.ran >= 0
+            if not (was_suspected_crash and view is not None and view.online and view.report is not None):
+                continue
+            if view.report.uptime > (self._now - failure.at) / 1000 + RESTART_S:
+                return True
+        return False
 
     def _use_spares(self) -> Iterator[Command]:
-        """Continue from the partial data of nodes that are back, if they have more than the current attempt."""
+        """Let a task continue from the partial data of a node that is back, if that has more than the current attempt."""
         for node, view in self._views.items():
-            for task_id, size in view.report.spares.items() if view.report and view.online else ():
+            if not (view.report and view.online):
+                continue
+            for task_id, size in view.report.spares.items():
                 task = self._state.tasks.get(task_id)
                 with self._guard(task_id):
                     if task and task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
                         yield UseSpare(task.id, task.attempt, node)
 
     def _expected_bytes(self, task: Task) -> float:
-        """Return the bytes that the attempt will have by the time that another one could start; infinite if unknown."""
+        """Return the bytes that the running attempt will have by the time that another could start; infinite if unknown."""
         if task.data_node is None:
             return 0
         view = self._views.get(task.node or "")
@@ -226,33 +243,40 @@ class _Decision:
             return math.inf
         return progress.completed + progress.speed * SWITCH_S
 
-    def _unblock(self) -> Iterator[Command]:
-        """Release tasks that nodes have not started and cannot start yet, so that others can use the slots."""
+    def _release_blocked(self) -> Iterator[Command]:
+        """Take back unstarted tasks whose server is busy or unreachable for a while, so that other tasks can use the slots."""
         later = self._now + LONG_HOLD_MS
-        held = any(hold.until > later for hold in self._state.holds.values())
-        for c in self._nodes.values() if held or self._state.outages else ():
-            for task in self._state.idle_at(c.id) if c.view.online else ():
+        has_long_hold = any(hold.until > later for hold in self._state.holds.values())
+        if not (has_long_hold or self._state.outages):
+            return
+        for candidate in self._nodes.values():
+            if not candidate.view.online:
+                continue
+            for task in self._state.idle_at(candidate.id):
                 with self._guard(task.id):
-                    outage = self._state.outage_of(c.id, origins_of(task.spec))
+                    origins = origins_of(task.spec)
+                    outage = self._state.outage_of(candidate.id, origins)
                     if outage is not None and outage.until > later and not counts_tries(task):
-                        reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
+                        reason = message("released.unreachable", node=candidate.view.member.name, servers=origins)
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
-                    elif origins := [o for o in origins_of(task.spec) if hold_for(self._state, task, o, later)]:
-                        reason = message("released.throttled", server=min(origins))
+                    elif held := [origin for origin in origins if hold_for(self._state, task, origin, later)]:
+                        reason = message("released.throttled", server=min(held))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
 
-    def _keep_limit(self) -> Iterator[Command]:
-        """Take back unstarted tasks that exceed `max_downloads`, or that use it up on a node that hangs. Running downloads
-        continue when the limit is lowered, as in aria2."""
+    def _enforce_max_downloads(self) -> Iterator[Command]:
+        """Take back unstarted tasks that exceed `max_downloads`, or that use up that limit on a node that no longer reports.
+
+        Running downloads continue when the limit is lowered, as in aria2.
+        """
         if self._downloads_left > 0:
             return
         for node, view in self._views.items():
-            # A new leader sees all nodes as offline until they have reported.
-            if not view.online and (silent := view.silent_for or 0.0) >= OFFLINE_AFTER_S:
+            # `online` alone is not enough, because a new leader sees all nodes as offline until they have reported.
+            silent = view.silent_for or 0.0
+            if not view.online and silent >= OFFLINE_AFTER_S:
                 reason = message("released.silent", node=view.member.name, seconds=round(silent))
-                yield from (
-                    Release(one.id, one.attempt, reason, only_if_idle=True) for one in self._state.idle_at(node)
-                )
+                for task in self._state.idle_at(node):
+                    yield Release(task.id, task.attempt, reason, only_if_idle=True)
         idle = (task for node, view in self._views.items() if view.online for task in self._state.idle_at(node))
         reason = message("waiting.max_downloads", n=self._state.settings.max_downloads)
         for task in nlargest(int(-self._downloads_left), idle, key=queue_key):
@@ -270,16 +294,18 @@ class _Decision:
                     why = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
                     yield from self._move_away(_with_expected_size(task, view.report), why)
             elif view.report.evacuate:
-                yield from self._rebalance(view, view.report)
+                yield from self._free_disk_space(view, view.report)
 
     def _drain(self, view: NodeView, until: int) -> Iterator[Command]:
+        """Move a draining node's tasks to other nodes. Running ones stay until the deadline `until`, or if nearly done."""
         for task in self._state.assigned_to(view.member.id):
-            begun = task.state is TaskState.DOWNLOADING
-            if not (begun and (self._now < until or self._is_nearly_done(view, task))):
+            is_running = task.state is TaskState.DOWNLOADING
+            may_finish_here = is_running and (self._now < until or self._is_nearly_done(view, task))
+            if not may_finish_here:
                 yield from self._move_away(task, message("unavailable.draining", node=view.member.name))
 
-    def _rebalance(self, view: NodeView, report: StatusReport) -> Iterator[Command]:
-        """Move the tasks that will not fit on the disk: those that need most first, those of unknown size last."""
+    def _free_disk_space(self, view: NodeView, report: StatusReport) -> Iterator[Command]:
+        """Move tasks away until the rest fit on the node's disk: the largest first, and those of unknown size last."""
         missing = [(_unwritten_bytes(task, report), task.id, task) for task in self._state.assigned_to(view.member.id)]
         spare = report.disk_free - self._state.settings.min_free - sum(size for size, *_ in missing)
         why = message("unavailable.disk", node=view.member.name, size=format_size(report.disk_free))
@@ -291,10 +317,13 @@ class _Decision:
 
     def _move_away(self, task: Task, why: str) -> Iterator[Move]:
         """Move the task to the best other node that has room, if any."""
-        yield from self._move(task, why, (c for c in self._nodes.values() if c.id != task.node))
+        yield from self._move(task, why, (candidate for candidate in self._nodes.values() if candidate.id != task.node))
 
     def _move(self, task: Task, why: str, others: Iterable[Candidate], *, idle: bool = False) -> Iterator[Move]:
-        others = (c for c in others if self._access(c.id, origins_of(task.spec)) is OriginAccess.FREE)
+        """Yield a `Move` to the best of the `others` that can take the task and reach its servers, if there is one."""
+        others = (
+            candidate for candidate in others if self._access(candidate.id, origins_of(task.spec)) is OriginAccess.FREE
+        )
         with self._guard(task.id):
             if not self._may_return(task.data_node) and (choice := choose(task, others, self._strategy)):
                 self._record(choice.node, task)
@@ -315,63 +344,71 @@ class _Decision:
         return progress.total - progress.completed <= progress.speed * NEARLY_DONE_S
 
     def _overtake(self) -> Iterator[Command]:
-        """Assign tasks beyond the prefetch limit to nodes where tasks of lower priority wait. Those stay: aria2 may start
-        them at any moment, and their links may work only once."""
+        """Assign urgent tasks to full nodes on which tasks of lower priority are still waiting to start.
+
+        The overtaken tasks stay on their node, because aria2 may start them at any moment, and their links may work only once.
+        """
         last_idle = (task for node in self._nodes if (task := next(self._state.idle_at(node), None)))
-        if self._state.settings.max_downloads > 0 or not any(
-            self._state.queue.has_above(task.spec.priority) for task in last_idle
-        ):
+        if self._state.settings.max_downloads > 0:
+            return
+        if not any(self._state.queue.has_above(task.spec.priority) for task in last_idle):
             return
         walk = self._state.queue.walk(self._now)
-        for place in islice(walk, MAX_LOOKAHEAD):
-            if not any(c.matches(place.requirements) for c in self._nodes.values()):
-                walk.skip_group(place.requirements)
+        for queued in islice(walk, MAX_LOOKAHEAD):
+            if not any(candidate.matches(queued.requirements) for candidate in self._nodes.values()):
+                walk.skip_bucket(queued.requirements)
                 continue
-            task = self._state.tasks[place.task_id]
+            task = self._state.tasks[queued.task_id]
             with self._guard(task.id):
-                connections = self._connections(task, place.origins)
+                connections = self._connections(task, queued.origins)
                 if connections is None or self._awaits_node(task):
                     continue
-                nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
-                if choice := self._choose(task, place.origins, nodes):
-                    yield self._assignment(task, place.origins, choice, connections)
+                nodes = [
+                    candidate._replace(open_slots=1)
+                    for candidate in self._nodes.values()
+                    if self._may_overtake(task, candidate)
+                ]
+                if choice := self._choose(task, queued.origins, nodes):
+                    yield self._assignment(task, queued.origins, choice, connections)
 
     def _awaits_node(self, task: Task) -> bool:
         """Return whether a pending task waits for the node that has its partial data or its files."""
         return self._may_return(task.data_node) or bool(keeper_wait_reason(task, self._views.values()))
 
-    def _may_overtake(self, task: Task, c: Candidate) -> bool:
-        overtaken = len(list(takewhile(partial(overtakes, task), self._state.idle_at(c.id))))
-        limit = c.slots + min(MAX_PREFETCH_TASKS, OVERTAKING_TASKS + c.completions_within(PREFETCH_S))
-        return not c.unavailable_reason and overtaken > 0 and c.load - overtaken < limit
+    def _may_overtake(self, task: Task, candidate: Candidate) -> bool:
+        """Return whether the task would start before a waiting task of the node, and the node has room for one more like it."""
+        overtaken = len(list(takewhile(partial(overtakes, task), self._state.idle_at(candidate.id))))
+        limit = candidate.slots + min(MAX_PREFETCH_TASKS, OVERTAKING_TASKS + candidate.completions_within(PREFETCH_S))
+        return not candidate.unavailable_reason and overtaken > 0 and candidate.load - overtaken < limit
 
     def assign(self, queue: PendingQueue) -> Iterator[Command]:
+        """Yield assignments for the ready tasks of the queue in order, until no node has room."""
         if not self._has_room():
             return
         walk = queue.walk(self._now)
-        for place in walk:
-            task = self._state.tasks[place.task_id]
+        for queued in walk:
+            task = self._state.tasks[queued.task_id]
             with self._guard(task.id):
-                connections = self._connections(task, place.origins)
+                connections = self._connections(task, queued.origins)
                 if connections is None:
                     walk.skip_line()
                     continue
                 if self._awaits_node(task):
                     continue
-                choice = self._choose(task, place.origins, self._nodes.values())
+                choice = self._choose(task, queued.origins, self._nodes.values())
                 if choice is None:
-                    if self._state.outages.keys().isdisjoint(place.origins):
+                    if self._state.outages.keys().isdisjoint(queued.origins):
                         # No node can take this task, so none can take others with the same requirements.
-                        walk.skip_group(place.requirements)
+                        walk.skip_bucket(queued.requirements)
                     else:
                         walk.skip_line()
                     continue
-                yield self._assignment(task, place.origins, choice, connections)
+                yield self._assignment(task, queued.origins, choice, connections)
             if not self._has_room():
                 return
 
     def _has_room(self) -> bool:
-        return self._downloads_left > 0 and any(c.is_available for c in self._nodes.values())
+        return self._downloads_left > 0 and any(candidate.is_available for candidate in self._nodes.values())
 
     def _assignment(self, task: Task, origins: Origins, choice: Choice, connections: int) -> Assign:
         self._downloads_left -= 1
@@ -382,60 +419,82 @@ class _Decision:
         return Assign(task.id, task.attempt + 1, choice.node, choice.reason, connections=connections, transfer=transfer)
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
-        """Return the best node that can reach the task's servers; if none is known to, one that may test it."""
+        """Return the best node that can reach the task's servers. If none is known to, return one that may test them."""
         if not self._state.outages:
             return choose(task, nodes, self._strategy)
         if counts_tries(task):
-            # It doesn't wait for the end of an outage, but spends its tries where they have the best chance.
-            hopeful = {c.id for c in self._nodes.values() if self._is_worth_a_try(task, origins, c)}
-            return choose(task, [c for c in nodes if c.id in hopeful or not hopeful], self._strategy)
-        if (home := self._nodes.get(task.data_node or "")) and stays_on(self._state, task, home, self._now):
-            nodes = [c for c in nodes if c.id == home.id]
-        access = {c.id: self._access(c.id, origins) for c in nodes}
-        free = [c for c in nodes if access[c.id] is OriginAccess.FREE]
-        probes = [c for c in nodes if access[c.id] is OriginAccess.PROBE]
-        choice = choose(task, free, self._strategy)
-        if choice is None and (choice := choose(task, probes, self._strategy)):
+            # Such a task doesn't wait for the end of an outage. It spends its few tries on the most promising nodes.
+            hopeful = {
+                candidate.id for candidate in self._nodes.values() if self._is_worth_a_try(task, origins, candidate)
+            }
+            return choose(
+                task, [candidate for candidate in nodes if candidate.id in hopeful or not hopeful], self._strategy
+            )
+        home = self._nodes.get(task.data_node or "")
+        if home and stays_on(self._state, task, home, self._now):
+            nodes = [candidate for candidate in nodes if candidate.id == home.id]
+        access = {candidate.id: self._access(candidate.id, origins) for candidate in nodes}
+        free = [candidate for candidate in nodes if access[candidate.id] is OriginAccess.FREE]
+        probes = [candidate for candidate in nodes if access[candidate.id] is OriginAccess.PROBE]
+        if choice := choose(task, free, self._strategy):
+            return choice
+        if choice := choose(task, probes, self._strategy):
             self._probed.update((choice.node, origin) for origin in origins)
         return choice
 
-    def _is_worth_a_try(self, task: Task, origins: Origins, c: Candidate) -> bool:
-        if c.unavailable_reason or not (c.matches(requirements_of(task)) and c.has_space_for(task)):
+    def _is_worth_a_try(self, task: Task, origins: Origins, candidate: Candidate) -> bool:
+        """Return whether the node could run the task, and has a chance to reach its servers despite earlier outages."""
+        if candidate.unavailable_reason or not (
+            candidate.matches(requirements_of(task)) and candidate.has_space_for(task)
+        ):
             return False
-        outage = self._state.outage_of(c.id, origins)
-        return outage is None or (outage.until <= self._now and all(one.node != c.id for one in task.failures))
+        outage = self._state.outage_of(candidate.id, origins)
+        return outage is None or (
+            outage.until <= self._now and all(failure.node != candidate.id for failure in task.failures)
+        )
 
     def _access(self, node: str, origins: Origins) -> OriginAccess:
-        """Return the node's access to the origins, including probes assigned in this decision."""
+        """Return whether the node may get tasks for these servers, counting the test tasks that this decision has assigned."""
         if self._probed and any((node, origin) in self._probed for origin in origins):
             return OriginAccess.NONE
         return self._state.access_of(node, origins, self._now)
 
     def _record(self, node: str, task: Task) -> None:
+        """Add the task to the node's load, for the rest of this decision."""
         self._assignments += 1
         self._nodes[node] = self._nodes[node].with_task(task, self._assignments)
         if lengths := self._lengths.get(node):
             lengths.add(estimated_size(task))
 
     def _connections(self, task: Task, origins: Origins) -> int | None:
-        """Return `allowed_connections`, or None while an origin is on hold."""
+        """Return the task's connection limit per origin server, 0 for none; or None if it must wait for a busy server."""
         if any(hold_for(self._state, task, origin, self._now) for origin in origins):
             return None
         return allowed_connections(
-            task.spec, self._state.settings, lambda o: self._connections_to(o) + self._opened.get(o, 0)
+            task.spec, self._state.settings, lambda origin: self._connections_to(origin) + self._opened.get(origin, 0)
         )
 
     def _connections_to(self, origin: str) -> int:
         return self._state.connections_to(origin)
 
     def _balance(self) -> Iterator[Command]:
-        """Move tasks that wait in one node's queue to a free slot of another node. Once nothing is pending, also move
-        them to a shorter queue. Tasks with partial data stay, and no task moves to a node that suits it less."""
-        waiting = {c.id: over for c in self._nodes.values() if c.view.online and (over := self._long_waiting(c)) > 0}
-        for node in sorted(waiting, key=lambda node: (-self._nodes[node].busy_for, node)):
+        """Move unstarted tasks from a node where they wait to a free slot of another node.
+
+        Once no task is pending, they may also move to a node with a shorter wait. Tasks with partial data stay, and no task
+        moves to a node that suits it less.
+        """
+        waiting = {
+            candidate.id: self._long_waiting(candidate) for candidate in self._nodes.values() if candidate.view.online
+        }
+        overloaded = [node for node, count in waiting.items() if count > 0]
+        for node in sorted(overloaded, key=lambda node: (-self._nodes[node].busy_for, node)):
             idle = islice(self._state.idle_at(node), waiting[node])
-            while (others := self._find_targets(here := self._nodes[node])) and (task := next(idle, None)):
-                # A task that moves just as it starts is requested twice, and its link may work only once.
+            while others := self._find_targets(self._nodes[node]):
+                here, task = self._nodes[node], next(idle, None)
+                if task is None:
+                    break
+                # A task that was assigned a moment ago may be starting. If it moved, its link would be requested twice,
+                # and some links work only once.
                 has_waited = abs(self._now - task.updated_at) >= SOON_S * 1000
                 if has_waited and task.data_node is None and (move := self._move_task(task, here, others)):
                     self._nodes[node] = here.without_task(task)
@@ -447,57 +506,68 @@ class _Decision:
         """Return the nodes that could take tasks waiting at `here`, the least busy first."""
         nothing_pending = not self._state.queue.ready
         others = (
-            c
-            for c in self._nodes.values()
-            if (c.has_free_slot and c.id != here.id)
-            or (nothing_pending and c.is_available and c.busy_for + SOON_S < here.busy_for)
+            candidate
+            for candidate in self._nodes.values()
+            if (candidate.has_free_slot and candidate.id != here.id)
+            or (nothing_pending and candidate.is_available and candidate.busy_for + SOON_S < here.busy_for)
         )
-        return sorted(others, key=lambda c: (c.busy_for, c.id))
+        return sorted(others, key=lambda candidate: (candidate.busy_for, candidate.id))
 
     def _move_task(self, task: Task, here: Candidate, others: Iterable[Candidate]) -> Move | None:
         why = message("placement.waited", node=here.view.member.name)
-        helpful = (c for c in others if self._is_faster(c, here, task) and not self._gives_way(c, task))
-        return next((move for c in helpful for move in self._move(task, why, [c], idle=True)), None)
+        helpful = (
+            candidate
+            for candidate in others
+            if self._is_faster(candidate, here, task) and not self._has_always_on_alternative(candidate, task)
+        )
+        return next((move for candidate in helpful for move in self._move(task, why, [candidate], idle=True)), None)
 
-    def _gives_way(self, c: Candidate, task: Task) -> bool:
-        """Return whether this machine sleeps, and one that is always on has a free slot and suits the task as well."""
-        if not c.sleeps:
+    def _has_always_on_alternative(self, candidate: Candidate, task: Task) -> bool:
+        """Return whether the candidate may sleep, and an always-on node with a free slot suits the task just as well."""
+        if not candidate.sleeps:
             return False
         origins = origins_of(task.spec)
-        free = (one for one in self._nodes.values() if one.has_free_slot and not one.sleeps)
-        choice = choose(task, (one for one in free if self._access(one.id, origins) is OriginAccess.FREE))
-        return choice is not None and penalties(task, self._nodes[choice.node]) <= penalties(task, c)
+        free = (other for other in self._nodes.values() if other.has_free_slot and not other.sleeps)
+        choice = choose(task, (other for other in free if self._access(other.id, origins) is OriginAccess.FREE))
+        return choice is not None and penalties(task, self._nodes[choice.node]) <= penalties(task, candidate)
 
-    def _is_faster(self, c: Candidate, here: Candidate, task: Task) -> bool:
-        """Return whether the move makes this task finish sooner, or all tasks without delaying this one. If sizes are
-        unknown, a free slot decides."""
-        if penalties(task, c) > penalties(task, here):
+    def _is_faster(self, candidate: Candidate, here: Candidate, task: Task) -> bool:
+        """Return whether moving the task from `here` to `candidate` is worth it.
+
+        It is if this task finishes sooner, or if all tasks do without delaying this one. If sizes are unknown, a free slot
+        decides.
+        """
+        if penalties(task, candidate) > penalties(task, here):
             return False
-        if not task.size or self._state.unsized_count(here.id) or self._state.unsized_count(c.id):
-            return c.has_free_slot
-        done_here, done_there = (
-            self._seconds_until_done(here, task),
-            self._seconds_until_done(c, task) + task.size / c.rate,
-        )
-        if c.has_free_slot:
+        if not task.size or self._state.unsized_count(here.id) or self._state.unsized_count(candidate.id):
+            return candidate.has_free_slot
+        done_here = self._seconds_until_done(here, task)
+        done_there = self._seconds_until_done(candidate, task) + task.size / candidate.rate
+        if candidate.has_free_slot:
             return done_here > LINK_ESTIMATE_S or done_there + SOON_S < done_here
-        return done_there <= done_here and c.busy_for + task.size / c.rate + SOON_S < here.busy_for
+        return done_there <= done_here and candidate.busy_for + task.size / candidate.rate + SOON_S < here.busy_for
 
-    def _seconds_until_done(self, c: Candidate, task: Task) -> float:
-        """Return the seconds until a task of this size finishes on the node, if all its tasks share the link equally.
-        The task itself is included only if it is assigned there."""
-        lengths = self._lengths.get(c.id)
+    def _seconds_until_done(self, candidate: Candidate, task: Task) -> float:
+        """Return the seconds until a task of this size finishes on the node, if all its tasks share the bandwidth equally.
+
+        The bytes of the task itself are included only if it is assigned to that node.
+        """
+        lengths = self._lengths.get(candidate.id)
         if lengths is None:
-            lengths = self._lengths[c.id] = _Lengths(_remaining_bytes(one, c) for one in self._state.assigned_to(c.id))
-        return lengths.up_to(task.size) / c.rate
+            lengths = _Lengths(
+                _remaining_bytes(assigned, candidate) for assigned in self._state.assigned_to(candidate.id)
+            )
+            self._lengths[candidate.id] = lengths
+        return lengths.up_to(task.size) / candidate.rate
 
-    def _long_waiting(self, c: Candidate) -> int:
-        """Return how many tasks will wait there for longer than `SOON_S`."""
-        waiting = min(self._state.load_of(c.id) - c.slots, self._state.idle_count(c.id))
-        running = c.view.report.tasks.values() if c.view.report and waiting > 0 else ()
-        # Twice the time, because the report is up to a second old.
-        ending = sum(0 < one.total <= one.completed + 2 * SOON_S * one.speed for one in running if not one.seeding)
-        return waiting - max(ending, c.completions_within(SOON_S))
+    def _long_waiting(self, candidate: Candidate) -> int:
+        """Return how many of the node's unstarted tasks will wait for a slot for longer than `SOON_S`."""
+        waiting = min(self._state.load_of(candidate.id) - candidate.slots, self._state.idle_count(candidate.id))
+        running = candidate.view.report.tasks.values() if candidate.view.report and waiting > 0 else ()
+        # Count the downloads that end soon and free a slot. The time is doubled, because the report is up to a second old.
+        downloads = (progress for progress in running if not progress.seeding)
+        ending = sum(0 < progress.total <= progress.completed + 2 * SOON_S * progress.speed for progress in downloads)
+        return waiting - max(ending, candidate.completions_within(SOON_S))
 
     def _may_return(self, node: str | None) -> bool:
         """Return whether the node is offline but not lost yet, so that its partial data may soon be available again."""
@@ -511,7 +581,11 @@ class _Decision:
 
 
 class _LocalDecision(_Decision):
-    """A decision of a standalone node. It never learns that the downloads of others end, so they must not hold it up."""
+    """One run of the scheduler on a standalone node.
+
+    The limits per server count only this node's connections, because it would never learn that the downloads of other nodes
+    end.
+    """
 
     def _connections_to(self, origin: str) -> int:
         own = (task for node in self._nodes for task in self._state.assigned_to(node))
@@ -519,14 +593,14 @@ class _LocalDecision(_Decision):
 
 
 class _Lengths:
-    """Remaining bytes of each task of a node."""
+    """The bytes that each task of one node still has to download, sorted for a fast `up_to`."""
 
     def __init__(self, lengths: Iterable[int]) -> None:
         self._lengths = SortedList(lengths)
         self._sums: list[int] | None = None
 
     def up_to(self, size: int) -> int:
-        """Return the sum of the lengths, each cut to `size`."""
+        """Return the sum of all lengths, each cut to `size`: the bytes that arrive until a task of that size is done."""
         if self._sums is None:
             self._sums = [0, *accumulate(self._lengths)]
         shorter = self._lengths.bisect_left(size)
@@ -542,15 +616,19 @@ class _Lengths:
 
 
 def _with_expected_size(task: Task, report: StatusReport) -> Task:
-    """Return the task as it is to be placed when its disk fills up. If its size is unknown, assume twice what it has
-    now; otherwise it would move back and forth between full disks."""
+    """Return the task with a size by which to choose its next node, because its current disk is filling up.
+
+    If the size is unknown, twice its current bytes are assumed. Otherwise it would move back and forth between full disks.
+    """
     progress = None if task.size else report.progress_of(task.id, task.attempt)
     return msgspec.structs.replace(task, size=2 * progress.completed) if progress else task
 
 
-def _remaining_bytes(task: Task, c: Candidate) -> int:
+def _remaining_bytes(task: Task, candidate: Candidate) -> int:
     """Return the known or estimated number of bytes that the task still has to download on this node."""
-    return _unwritten_bytes(task, c.view.report) if task.size and c.view.report else estimated_size(task)
+    return (
+        _unwritten_bytes(task, candidate.view.report) if task.size and candidate.view.report else estimated_size(task)
+    )
 
 
 def _unwritten_bytes(task: Task, report: StatusReport) -> int:

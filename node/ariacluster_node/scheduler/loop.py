@@ -19,18 +19,21 @@ log = structlog.get_logger()
 
 
 SCHEDULE_INTERVAL = 0.5
-"""Maximum seconds between rounds: a node that stops reporting causes no event."""
+"""The longest pause between two runs of the scheduler, in seconds. It must poll, because a silent node causes no event."""
 
 IDLE_INTERVAL_S = 60.0
-"""The same without unfinished tasks."""
+"""The longest pause between two runs of the scheduler, in seconds, while no task is pending or assigned."""
 
 MIN_PAUSE_S = 0.005
-"""Seconds to collect events, so that tasks submitted together are assigned together."""
+"""The shortest pause before a run of the scheduler, in seconds, so that tasks submitted together are assigned together."""
 
 
 class TaskScheduler:
-    """Assigns tasks. Runs on every node, but acts only on the leader, or on a standalone node for its own tasks.
-    `node_timeout` (s) applies unless the cluster has one."""
+    """The service that assigns tasks to nodes.
+
+    It runs on every node, but acts only on the leader, or on a standalone node for that node's own tasks. `node_timeout` is
+    this node's setting in seconds, and applies unless the cluster sets one.
+    """
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock, *, node_timeout: float) -> None:
         self._replica = replica
@@ -42,12 +45,12 @@ class TaskScheduler:
         replica.watch(self._on_applied)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        # A refused assignment changes nothing, and would be refused again.
+        # A proposal that changed nothing must not wake the scheduler, which would repeat a refused assignment at once.
         if applied is None or applied.changes or applied.members_changed or applied.settings_changed:
             self._wake()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Make and propose scheduling decisions whenever the state changes or the pause has passed, until cancelled."""
         while True:
             await self._wake.wait(self._pause(), at_least=MIN_PAUSE_S)
             self._node_status.set_leading(self._replica.is_active_leader)
@@ -59,7 +62,7 @@ class TaskScheduler:
                 log.warning("scheduling paused", reason=error.detail)
 
     def _pause(self) -> float:
-        """Return the seconds until the next round. Tasks that are due but have no node yet wait for an event instead."""
+        """Return the seconds until the next run, which is shorter than usual if a delayed task becomes due before that."""
         state = self._replica.state
         if not state.by_state[TaskState.PENDING] and not state.busy_nodes():
             return IDLE_INTERVAL_S
@@ -82,7 +85,7 @@ class TaskScheduler:
         )
 
     async def _propose(self, commands: list[Command]) -> None:
-        """Commit the decisions. The next ones are made only after that, so no task is assigned twice."""
+        """Commit the commands of a decision, and log them. The next decision waits for this, so no task is assigned twice."""
         previous_nodes = {
             command.task: self._node_of(command.task) for command in commands if isinstance(command, Move | Release)
         }

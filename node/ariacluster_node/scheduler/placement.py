@@ -20,76 +20,83 @@ from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS, connection_failure, counts_tries, is_unknown_host
 
 PREFETCH_TASKS = 2
-"""Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is
-committed."""
+"""How many tasks a node gets beyond its slots, so that aria2 can start the next one without waiting for the leader."""
 
 MAX_PREFETCH_TASKS = 256
-"""Upper limit of prefetched tasks, for nodes that finish several within `PREFETCH_S`."""
+"""The most tasks that a node gets beyond its slots, even if it finishes many small ones per second."""
 
 PREFETCH_S = 2.0
-"""Seconds of work to prefetch, by the node's completion rate or the known sizes. An assignment and the report of its
-end take some ten milliseconds each."""
+"""A node is assigned this many seconds of work in advance, estimated from its completion rate or the known sizes.
+
+An assignment and the report of a task's end take some ten milliseconds each.
+"""
 
 DEFAULT_SIZE = 50_000_000
 """Assumed size of a task in bytes if it is unknown."""
 
 DEFAULT_SPEED = 5_000_000
-"""Assumed speed of a node in bytes per second until it has reached more."""
+"""The download speed in bytes per second that is assumed for a node until it has reached more."""
 
 BUSY_CPU = 90.0
 """CPU load in percent from which a node counts as half as fast."""
 
 UNKNOWN_SPEED_SHARE = 1.0
-"""Relative speed of a node that has not downloaded anything yet: as fast as the fastest, so that it gets tasks and its
-speed becomes known."""
+"""The relative speed of a node that has not downloaded anything yet.
+
+It counts as being as fast as the fastest node, so that it gets tasks and its real speed becomes known.
+"""
 
 MIN_SPEED_SHARE = 0.1
-"""Lowest relative speed: a slow origin must not keep a node from getting tasks."""
+"""The lowest relative speed of a node, so that one slow origin server doesn't keep the node from getting tasks."""
 
 FAILURES_TO_MOVE = 3
-"""Consecutive failures to reach the server before a task leaves the node that has its partial data: a server that
-restarts is back sooner."""
+"""A task leaves the node with its partial data only after that node has failed to reach the server this many times.
+
+A server that merely restarts is back before that.
+"""
 
 
 _FOLDER_PROBLEM = "storage."
-"""Begins the messages about a download folder that is away or can't be written."""
+"""The prefix of the message codes about a download folder that is missing or can't be written."""
 
 
 class Candidate(NamedTuple):
-    """A node as placement sees it.
-
-    `load`: tasks assigned to it, running or not. `slots`: tasks that it runs at a time. `free`: bytes left on its disk
-    when all of them are complete. `remaining_bytes`: bytes that it still has to download, as far as known. `speed`:
-    recent peak speed relative to the fastest node; `rate`: the same in bytes per second. `last_assignment`: number of
-    its latest assignment.
-
-    `unavailable_reason`: why it takes no tasks, else empty. `open_slots`: how many more tasks it may get now.
-    `open_bytes`: beyond those, it may get tasks of known size up to this total.
-    """
+    """A node with its load, free space and speed, which decide whether it gets a task."""
 
     view: NodeView
     load: int
+    """The number of tasks assigned to the node, running or not."""
     free: int
+    """The bytes that will be left on the node's disk, beyond `min_free`, when all its tasks are complete."""
     last_assignment: int = 0
+    """The sequence number of the node's latest assignment, for the strategy round-robin."""
     speed: float = UNKNOWN_SPEED_SHARE
+    """The node's recent peak speed as a fraction of the fastest node's."""
     unavailable_reason: str = ""
+    """The message that says why the node takes no tasks; empty if it does."""
     open_slots: int = 0
+    """How many more tasks the node may get now, including those that it prefetches."""
     open_bytes: int = 0
+    """When `open_slots` is used up, the node may still get tasks of known size up to this many bytes in total."""
     remaining_bytes: int = 0
+    """The bytes that the node still has to download, with an estimate for tasks of unknown size."""
     slots: int = 0
+    """The number of tasks that the node runs at a time."""
     rate: int = DEFAULT_SPEED
+    """The node's expected download speed in bytes per second."""
 
     @property
     def id(self) -> str:
+        """The id of the node."""
         return self.view.member.id
 
     def completions_within(self, seconds: float) -> int:
-        """Return how many tasks it will complete in this time at its current rate."""
+        """Return how many tasks the node will complete in this time at its current rate."""
         return _completions_within(self.view, seconds)
 
     @property
     def sleeps(self) -> bool:
-        """Whether its machine sleeps, and the files on it are out of reach then."""
+        """Whether the node is a desktop or laptop that goes to sleep, which puts its files out of reach."""
         return self.view.member.sleeps
 
     @property
@@ -109,29 +116,32 @@ class Candidate(NamedTuple):
 
     @property
     def busy_for(self) -> float:
-        """Seconds until it has downloaded all that is assigned to it."""
+        """The estimated seconds until the node has downloaded all its tasks."""
         return self.remaining_bytes / self.rate
 
     @property
     def is_available(self) -> bool:
-        """Whether it may get any task now."""
+        """Whether the node may get any task now."""
         return self.open_slots > 0 or self.open_bytes > 0
 
     def accepts(self, task: Task) -> bool:
-        """Return whether it may get this task now."""
+        """Return whether the node has room in its queue for this task now."""
         return self.open_slots > 0 or 0 < task.size <= self.open_bytes
 
     def matches(self, requirements: Requirements) -> bool:
-        """Return whether it has the required tags and is the required node."""
+        """Return whether the node has the required tags and, for a pinned task, is that node."""
         return self.view.member.may_run(requirements.node, requirements.tags)
 
     def has_space_for(self, task: Task) -> bool:
-        """Return whether its disk has room for the whole task."""
+        """Return whether the node's disk has room for the whole task."""
         return self.has_space(requirements_of(task))
 
     def has_space(self, requirements: Requirements) -> bool:
-        """Return whether its disk has room for the whole file. Partial data that it already has is not deducted; the
-        node with that data qualifies until it has found out itself how much it needs."""
+        """Return whether the node's disk has the space that a task with these requirements needs.
+
+        A node that already has partial data, or keeps the group, always qualifies, until it has reported itself how much it
+        needs.
+        """
         for node, needed in requirements.needed_space:
             if node == self.id:
                 return needed <= self.free
@@ -139,15 +149,15 @@ class Candidate(NamedTuple):
         return is_home or requirements.room <= max(0, self.free)
 
     def with_task(self, task: Task, last_assignment: int) -> "Candidate":
-        """Return the candidate with one more task; `last_assignment` is its number."""
-        left = self.slots + MAX_PREFETCH_TASKS - self.load - 1
+        """Return the candidate with this task added to its load. `last_assignment` is the number of that assignment."""
+        may_prefetch_more = self.load + 1 < self.slots + MAX_PREFETCH_TASKS
         return self._replace(
             load=self.load + 1,
             free=self.free - task.size,
             last_assignment=last_assignment,
             open_slots=max(0, self.open_slots - 1),
             remaining_bytes=self.remaining_bytes + estimated_size(task),
-            open_bytes=max(0, self.open_bytes - task.size) if task.size and left > 0 else 0,
+            open_bytes=max(0, self.open_bytes - task.size) if task.size and may_prefetch_more else 0,
         )
 
     def without_task(self, task: Task) -> "Candidate":
@@ -157,7 +167,7 @@ class Candidate(NamedTuple):
         )
 
 
-def candidate(
+def build_candidate(
     view: NodeView,
     *,
     load: int,
@@ -167,8 +177,15 @@ def candidate(
     fastest: int = 0,
     unsized: int = 0,
 ) -> Candidate:
-    """Build a `Candidate`. `unwritten`: bytes that its tasks of known size will still write to its disk.
-    `unsized`: number of tasks of unknown size. `fastest`: peak speed of the fastest node (bytes/s)."""
+    """Describe a node for placement, from its latest report and the tasks that are assigned to it.
+
+    Args:
+        load: The number of its tasks.
+        unwritten: The bytes that its tasks of known size will still write to its disk.
+        last_assignment: The sequence number of its latest assignment.
+        fastest: The peak speed of the fastest node, in bytes per second.
+        unsized: The number of its tasks whose size is unknown.
+    """
     report = view.report
     free = report.disk_free - report.disk_reserved - unwritten - settings.min_free if report else 0
     speed = UNKNOWN_SPEED_SHARE
@@ -179,19 +196,29 @@ def candidate(
     slots = settings.slots_of(view.member)
     open_slots = open_bytes = 0
     if settings.max_downloads > 0 and not unavailable:
-        open_slots = max(0, slots - load)  # a prefetched task would count towards the limit without running
+        open_slots = max(0, slots - load)  # No prefetching: such a task would use up the limit without running.
     elif report and not unavailable:
         open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
         if load < slots + MAX_PREFETCH_TASKS:
             open_bytes = max(0, int(max(report.peak_speed, DEFAULT_SPEED) * PREFETCH_S) - unwritten)
     remaining = max(0, unwritten) + unsized * DEFAULT_SIZE
     return Candidate(
-        view, load, free, last_assignment, speed, unavailable, open_slots, open_bytes, remaining, slots, rate
+        view=view,
+        load=load,
+        free=free,
+        last_assignment=last_assignment,
+        speed=speed,
+        unavailable_reason=unavailable,
+        open_slots=open_slots,
+        open_bytes=open_bytes,
+        remaining_bytes=remaining,
+        slots=slots,
+        rate=rate,
     )
 
 
 def estimated_size(task: Task) -> int:
-    """Return the known or assumed size in bytes."""
+    """Return the task's size in bytes, or `DEFAULT_SIZE` if that is unknown."""
     return task.size or DEFAULT_SIZE
 
 
@@ -202,7 +229,7 @@ def _completions_within(view: NodeView, seconds: float) -> int:
 
 
 def drain_reason(member: Member) -> str:
-    """Return why a drained node takes nothing. If it stays drained, waiting doesn't help, so this has advice."""
+    """Return the message that a node takes no tasks because it is drained. For a node started drained, it includes advice."""
     return message("unavailable.drained" if member.is_drained_at_start else "unavailable.draining", node=member.name)
 
 
@@ -223,37 +250,50 @@ def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
 
 
 class Choice(NamedTuple):
+    """The node that was chosen for a task."""
+
     node: str
+    """The id of the node."""
     reason: str
+    """The message that tells users why this node was chosen."""
 
 
 def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Strategy.LEAST_LOADED) -> Choice | None:
     """Return the best node that has room and meets the task's requirements, with the reason for the choice."""
     requirements = requirements_of(task)
-    available = [c for c in candidates if c.accepts(task) and c.matches(requirements) and c.has_space(requirements)]
+    available = [
+        candidate
+        for candidate in candidates
+        if candidate.accepts(task) and candidate.matches(requirements) and candidate.has_space(requirements)
+    ]
     if not available:
         return None
-    best = min(available, key=lambda c: _rank(task, c, strategy))
+    best = min(available, key=lambda candidate: _rank(task, candidate, strategy))
     return Choice(best.id, _placement_reason(task, best, strategy))
 
 
-def penalties(task: Task, c: Candidate) -> tuple[int, int, int]:
-    """Return what counts against the node even if it is idle, lower is better: failures of the task on this node, then
-    missing preferred tags, then the distance from a group's keepers. A busy or unreachable server does not count as a
-    failure of the node."""
+def penalties(task: Task, candidate: Candidate) -> tuple[int, int, int]:
+    """Return a sort key for how badly the node suits the task, whatever its load; lower is better.
+
+    The parts are the task's failures on this node, the preferred tags that the node lacks, and its `_distance` from a group's
+    files. A busy or unreachable server does not count as a failure of the node.
+    """
     if not task.failures and not task.spec.prefer_tags:
-        return (0, 0, _distance(task, c))
-    here = [f for f in task.failures if f.node == c.id and f.kind not in SERVER_PROBLEMS]
+        return (0, 0, _distance(task, candidate))
+    here = [f for f in task.failures if f.node == candidate.id and f.kind not in SERVER_PROBLEMS]
     at_fault = sum(f.kind is FailureKind.NODE or f.ran >= 0 for f in here)
-    missing = sum(c.view.member.tags.get(key) != value for key, value in task.spec.prefer_tags.items())
-    return (at_fault + len(here) // 2, missing, _distance(task, c))
+    missing = sum(candidate.view.member.tags.get(key) != value for key, value in task.spec.prefer_tags.items())
+    return (at_fault + len(here) // 2, missing, _distance(task, candidate))
 
 
-def _distance(task: Task, c: Candidate) -> int:
-    """Return 0 for a keeper that has had a group before, 1 for its target, and more for nodes that would have to deliver it."""
+def _distance(task: Task, candidate: Candidate) -> int:
+    """Return how far the node is from where a group's files belong, from 0 to 3; always 0 for a single download.
+
+    A keeper that has had the files before gets 0, a new target 1, a keeper chosen for `copies` 2, and any other node 3.
+    """
     if task.listing is None:
         return 0
-    copy = task.copy_in(c.view.member.folder)
+    copy = task.copy_in(candidate.view.member.folder)
     if copy is None or copy.surplus:
         return 3
     if copy.job is CopyJob.RULE:
@@ -261,48 +301,57 @@ def _distance(task: Task, c: Candidate) -> int:
     return 0 if copy.arrived_at else 1
 
 
-def _rank(task: Task, c: Candidate, strategy: Strategy) -> tuple[object, ...]:
-    """Sort key, lower is better: penalties, a free slot, a machine that is always on, partial data on the node, then the
-    strategy; ties go to the node with much more free disk space."""
-    first = (*penalties(task, c), c.is_full, c.sleeps)
+def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> tuple[object, ...]:
+    """Return the key by which nodes are compared for a task. The node with the lowest key gets it.
+
+    In this order, it prefers few penalties, a free slot, and a machine that is always on. Then the strategy decides. The
+    default one prefers the node with partial data, then the least work, and then much more free disk space.
+    """
+    first = (*penalties(task, candidate), candidate.is_full, candidate.sleeps)
     match strategy:
         case Strategy.ROUND_ROBIN:
-            return (*first, c.last_assignment, c.id)
+            return (*first, candidate.last_assignment, candidate.id)
         case Strategy.RANDOM:
-            jitter = hashlib.blake2b(f"{task.id}/{task.attempt}/{c.id}".encode(), digest_size=8).digest()
+            jitter = hashlib.blake2b(f"{task.id}/{task.attempt}/{candidate.id}".encode(), digest_size=8).digest()
             return (*first, jitter)
-    return (*first, not _has_partial_data(task, c), _weight(task, c), -max(0, c.free).bit_length(), c.id)
+    return (
+        *first,
+        not _has_partial_data(task, candidate),
+        _weight(task, candidate),
+        -max(0, candidate.free).bit_length(),
+        candidate.id,
+    )
 
 
-def _has_partial_data(task: Task, c: Candidate) -> bool:
-    return (task.data_node or task.node) == c.id
+def _has_partial_data(task: Task, candidate: Candidate) -> bool:
+    return (task.data_node or task.node) == candidate.id
 
 
-def _weight(task: Task, c: Candidate) -> float:
-    """Return the relative time that the node needs for its tasks including this one, by slots, speed and CPU load."""
-    report = c.view.report
+def _weight(task: Task, candidate: Candidate) -> float:
+    """Return the relative time that the node needs for its tasks and this one, given its slots, speed and CPU load."""
+    report = candidate.view.report
     cpu = 0.5 if report and report.cpu > BUSY_CPU else 1.0
-    return (c.remaining_bytes + estimated_size(task)) / (c.slots * c.speed * cpu)
+    return (candidate.remaining_bytes + estimated_size(task)) / (candidate.slots * candidate.speed * cpu)
 
 
-def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
-    member = c.view.member
-    free = max(0, c.slots - c.load)
-    parts = [message("placement.slots", free=free, n=c.slots) if free else "placement.next"]
+def _placement_reason(task: Task, candidate: Candidate, strategy: Strategy) -> str:
+    member = candidate.view.member
+    free = max(0, candidate.slots - candidate.load)
+    parts = [message("placement.slots", free=free, n=candidate.slots) if free else "placement.next"]
     match strategy:
         case Strategy.ROUND_ROBIN:
             parts.append("placement.rotation")
         case Strategy.RANDOM:
             parts.append("placement.random")
-    if task.data_node == c.id:
+    if task.data_node == candidate.id:
         parts.append("placement.data")
-    elif task.node == c.id and task.attempt:
+    elif task.node == candidate.id and task.attempt:
         parts.append("placement.before")
-    if c.view.report:
-        if c.view.report.peak_speed:
-            parts.append(message("placement.speed", speed=f"{format_size(c.view.report.peak_speed)}/s"))
-        if c.view.report.disk_free != UNKNOWN_FREE:
-            parts.append(message("placement.disk", size=format_size(c.view.report.disk_free)))
+    if candidate.view.report:
+        if candidate.view.report.peak_speed:
+            parts.append(message("placement.speed", speed=f"{format_size(candidate.view.report.peak_speed)}/s"))
+        if candidate.view.report.disk_free != UNKNOWN_FREE:
+            parts.append(message("placement.disk", size=format_size(candidate.view.report.disk_free)))
     wanted = task.spec.tags | task.spec.prefer_tags
     has = [f"{key}={value}" for key, value in sorted(wanted.items()) if member.tags.get(key) == value]
     if has:
@@ -313,9 +362,9 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
 
 
 def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
-    """Return why a group waits for a keeper that has had its files; empty if it doesn't.
+    """Return the message that a group waits for an unavailable node that has had its files; empty if it need not wait.
 
-    It waits while no keeper can reach its download folder, because another node would have to download all files again.
+    A group waits while none of its keepers is available, because another node would have to download all files again.
     """
     if task.listing is None or task.spec.node or task.spec.tags:
         return ""
@@ -337,7 +386,7 @@ def keeper_wait_reason(task: Task, views: Iterable[NodeView]) -> str:
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
-    """Return whether the task waits for this node, because it has the partial data and its outage is still short."""
+    """Return whether the task should wait for this node, which has its partial data and has only just lost the server."""
     if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
         return False
     origins = origins_of(task.spec)
@@ -347,8 +396,11 @@ def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool
 
 
 def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | None:
-    """Return the hold that keeps the task from the origin at this time. A task that counts its tries waits only if the server
-    has asked for it: its client needs the error to try another source."""
+    """Return the backoff for a busy origin server that keeps the task waiting at the time `at`, if any.
+
+    A task for which `counts_tries` is true waits only if the server itself has asked for that, because its aria2 client needs
+    the error to try another source.
+    """
     hold = state.holds.get(origin)
     return hold if hold and hold.until > at and (hold.is_requested or not counts_tries(task)) else None
 
@@ -357,10 +409,10 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     """Return why a pending task has no node yet."""
     if task.not_before > now:
         return server_wait_reason(state, task, now) or _delay_reason(task, now)
-    if reason := keeper_wait_reason(task, (c.view for c in candidates)):
+    if reason := keeper_wait_reason(task, (candidate.view for candidate in candidates)):
         return reason
     requirements = requirements_of(task)
-    matching = [c for c in candidates if c.matches(requirements)]
+    matching = [candidate for candidate in candidates if candidate.matches(requirements)]
     if not candidates:
         return "waiting.no_nodes"
     if requirements.node is not None and not matching:
@@ -368,28 +420,33 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     if not matching:
         tags = [f"{key}={value}" for key, value in requirements.tags]
         return message("waiting.tags", n=len(tags), tags=tags)
-    usable = [c for c in matching if not c.unavailable_reason]
+    usable = [candidate for candidate in matching if not candidate.unavailable_reason]
     if not usable:
-        return message("waiting.unavailable", reasons=[c.unavailable_reason for c in matching])
-    with_space = [c for c in usable if c.has_space(requirements)]
+        return message("waiting.unavailable", reasons=[candidate.unavailable_reason for candidate in matching])
+    with_space = [candidate for candidate in usable if candidate.has_space(requirements)]
     if not with_space:
         available = [
-            message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
+            message("waiting.available", node=candidate.view.member.name, size=format_size(max(0, candidate.free)))
+            for candidate in usable
         ]
-        size = min(dict(task.needed_space).get(c.id, task.size) for c in usable)
+        size = min(dict(task.needed_space).get(candidate.id, task.size) for candidate in usable)
         reason = message("waiting.disk", size=format_size(size), nodes=available)
         keeps_older = task.reason.startswith(NO_ROOM_BESIDE_OLDER)
         return message(NO_ROOM_BESIDE_OLDER, error=reason, id=task.id) if keeps_older else reason
-    suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
-    with_room = [c for c in suitable if c.accepts(task)]
-    nodes = {c.id for c in with_room or suitable}
+    suitable = [candidate for candidate in with_space if stays_on(state, task, candidate, now)] or with_space
+    with_room = [candidate for candidate in suitable if candidate.accepts(task)]
+    nodes = {candidate.id for candidate in with_room or suitable}
     if held := server_wait_reason(state, task, now) or origin_wait_reason(state, task, nodes, now):
         return held
     if state.downloads_left() <= 0:
         return message("waiting.max_downloads", n=state.settings.max_downloads)
     if not with_room:
         return "waiting.busy"
-    if offline := [c.view.member for c in candidates if c.id == task.data_node and not c.view.online]:
+    if offline := [
+        candidate.view.member
+        for candidate in candidates
+        if candidate.id == task.data_node and not candidate.view.online
+    ]:
         return message("waiting.data", node=offline[0].name, status=f"absence.{offline[0].absence}")
     return "waiting.scheduler"
 
@@ -398,13 +455,16 @@ def _delay_reason(task: Task, now: int) -> str:
     wait = format_wait((task.not_before - now) / 1000)
     if task.spec.not_before >= task.not_before:
         return message("waiting.starts", time=wait)
-    return (
-        message("waiting.retry", reason=task.reason, time=wait) if task.reason else message("waiting.next", time=wait)
-    )
+    if task.reason:
+        return message("waiting.retry", reason=task.reason, time=wait)
+    return message("waiting.next", time=wait)
 
 
 def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
-    """Return why none of these nodes (one id or more) may use the task's origins now, as a sentence, or empty if one may."""
+    """Return the message that says why none of the `nodes` may use the task's origin servers now; empty if one may.
+
+    `nodes` must have at least one id.
+    """
     if unreachable := _unreachable_reason(state, task, nodes, now):
         return unreachable
     for origin in origins_of(task.spec):
@@ -417,21 +477,24 @@ def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], 
 
 
 def _unreachable_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
-    """Return a sentence if none of the nodes can reach the task's servers."""
+    """Return the message that none of the nodes can reach the task's servers; empty if one may try."""
     if not state.outages or counts_tries(task):
         return ""
     origins = origins_of(task.spec)
     if any(state.access_of(node, origins, now) is not OriginAccess.NONE for node in nodes):
         return ""
-    # The nodes may have different causes. That of a node that can run the task comes first.
-    *_, cause = max((node in nodes, one.until, one.cause) for o in origins for node, one in state.outages[o].items())
+    # Each node may have failed with another error. Show the latest error of a node that could run the task, if there is one.
+    outages = (item for origin in origins for item in state.outages[origin].items())
+    *_, cause = max((node in nodes, outage.until, outage.cause) for node, outage in outages)
     own = connection_failure(task)
     return _no_server_reason(own.message if own else cause)
 
 
 def server_wait_reason(state: ClusterState, task: Task, now: int) -> str:
-    """Return why the task waits for a server that it can't reach, or empty if it doesn't. The sentence stays the same while
-    the nodes test the connection."""
+    """Return the message that the task waits for an unreachable server; empty if it doesn't.
+
+    The message stays the same while the nodes test the connection.
+    """
     is_scheduled = task.spec.not_before > now
     if task.state not in (TaskState.PENDING, TaskState.QUEUED) or is_scheduled or counts_tries(task):
         return ""
@@ -440,14 +503,15 @@ def server_wait_reason(state: ClusterState, task: Task, now: int) -> str:
     if own is None:
         return _no_server_reason(outage.cause) if outage else ""
     is_testing = task.assigned_to is not None and state.probes(task.assigned_to, origins)
-    # The servers of a Metalink or a list of links are not tracked, so only the task's next attempt can tell.
+    # Outages are not tracked for the servers of a Metalink or a list of links. They count as down until the next attempt.
     is_still_down = outage is not None or not origins
     return _no_server_reason(own.message) if is_still_down or is_testing or task.not_before > now else ""
 
 
 def _no_server_reason(error: str) -> str:
-    """Return the reason for waiting after this error, which may be empty if it is unknown."""
-    if (parsed := parse(error)) and parsed[0] == "group.file_error":  # Each attempt may name another file.
+    """Return the message that a task waits because of this connection error. `error` is empty if the cause is unknown."""
+    if (parsed := parse(error)) and parsed[0] == "group.file_error":
+        # The file's name is left out, because it may differ with each attempt, and the reason should stay the same.
         error = str(parsed[1].get("error", ""))
     code = "waiting.unknown_host" if is_unknown_host(error) else "waiting.no_connection"
     return message(code, error=error or "failure.unreachable")

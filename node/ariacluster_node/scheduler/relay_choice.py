@@ -1,6 +1,6 @@
-"""Choose the nodes that relay ranges of another node's download over their own uplinks.
+"""Choose the relays for a download: idle nodes that fetch parts of it over their own internet connections (uplinks).
 
-Nodes without the tag `uplink` take no part: the tag of a single node often marks a metered connection.
+Nodes without the tag `uplink` take no part, because a tag on only one node often marks a metered connection.
 """
 
 from collections.abc import Iterable
@@ -16,13 +16,16 @@ from ariacluster_node.state.traffic_usage import DEFAULT_UPLINK, uplink_of
 
 
 def uses_relays(state: ClusterState) -> bool:
-    """Return whether the cluster has several uplinks that may help each other."""
+    """Return whether the setting `relay` is on, and the nodes' tags name at least two different uplinks."""
     uplinks = {uplink_of(member) for member in state.members.values()}
     return state.settings.relay and len(uplinks - {DEFAULT_UPLINK}) > 1
 
 
 def idle_nodes(state: ClusterState, nodes: Iterable[NodeView]) -> list[Member]:
-    """Return the nodes that would take a task, and whose uplink has none: a relay must not slow down another download."""
+    """Return the nodes that could act as relays: they would take a task, and no node on their uplink has one.
+
+    A relay must not slow down another download.
+    """
     if not uses_relays(state):
         return []
     busy = {uplink_of(state.members[node]) for node in state.busy_nodes() if node in state.members}
@@ -31,7 +34,7 @@ def idle_nodes(state: ClusterState, nodes: Iterable[NodeView]) -> list[Member]:
 
 
 def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
-    """Return whether an idle node could run the task itself at this time (ms), and the task can have relays."""
+    """Return whether an idle node may relay for this task: the task can use relays, and the node could run it itself now."""
     origins, owner = origins_of(task.spec), state.members.get(task.assigned_to or "")
     return (
         owner is not None
@@ -39,17 +42,17 @@ def may_relay(state: ClusterState, task: Task, node: Member, now: int) -> bool:
         and node.may_run(task.spec.node, task.spec.tags.items())
         and state.access_of(node.id, origins, now) is OriginAccess.FREE
         and not any(hold_for(state, task, origin, now) for origin in origins)
-        # Parallel ranges have made an earlier attempt fail.
+        # The task must be allowed parallel ranges, which it isn't if they have made an earlier attempt fail.
         and not retry.connection_options(task)
-        # A named list has no server against which a relay could check a link.
+        # A named list of links gets no relays, because it has no server against which a relay could check a link.
         and not (task.listing and not task.spec.urls)
-        # aria2 would give up a connection because its relay is slow.
+        # With this option, aria2 would give up a connection only because its relay is slow.
         and task.spec.options.get("lowest-speed-limit", "0") == "0"
     )
 
 
 def choose_relays(state: ClusterState, task: Task, idle: Iterable[Member], now: int) -> list[str]:
-    """Return the id of one node for each idle uplink, preferably of a machine that is always on."""
+    """Return the ids of the relays for the task: one node for each idle uplink, preferably a machine that is always on."""
     relays: dict[str, str] = {}
     for node in sorted(idle, key=lambda node: (node.sleeps, node.id)):
         if may_relay(state, task, node, now):

@@ -11,30 +11,36 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
 SHARE_VALID_S = 5.0
-"""Seconds for which a share applies. Then the node takes an equal one, with which all nodes together keep the limit."""
+"""Seconds for which a node uses the share of the speed limit that the leader has sent.
+
+After that it uses an equal share, with which all nodes together still keep the limit.
+"""
 
 RESERVE = 0.1
-"""Part of the limit that is divided equally, so that any node can start a download at once."""
+"""The fraction of the speed limit that is divided equally, so that any node can start a download at once."""
 
 FULL_USE = 0.85
-"""A node that uses this much of its share could use more."""
+"""A node whose speed is at least this fraction of its share is assumed to want more."""
 
 HEADROOM = 1.25
-"""Other nodes get their current speed times this."""
+"""A node that doesn't use up its share is granted its current speed times this factor, so that it can speed up."""
 
 
 class Use(NamedTuple):
-    """The speed of a node, and its share of the limit so far (bytes/s)."""
+    """How much of the speed limit one node uses."""
 
     speed: int
+    """The node's current speed in bytes per second."""
     share: int
+    """The node's share of the limit so far, in bytes per second."""
     is_active: bool
+    """Whether the node has a running transfer."""
 
 
 def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
-    """Return the share of each node. Together they are never more than `limit`, which must not be 0.
+    """Divide a speed limit among the nodes, and return each node's share in bytes per second.
 
-    Nodes that can't use their share leave the rest to the others.
+    Nodes that can't use an equal share leave the rest to the others. The shares add up to at most `limit`, which must not be 0.
     """
     if not nodes:
         return {}
@@ -49,15 +55,19 @@ def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
         return float("inf") if use.speed >= FULL_USE * use.share else use.speed * HEADROOM
 
     by_need = sorted(nodes, key=lambda node: (wanted(node), node))
-    for i, node in enumerate(by_need):
-        part = min(wanted(node), left / (len(by_need) - i))
+    for served, node in enumerate(by_need):
+        part = min(wanted(node), left / (len(by_need) - served))
         shares[node] += part
         left -= part
     return {node: max(1, int(share + left / len(nodes))) for node, share in shares.items()}
 
 
 class SpeedShares:
-    """The leader divides the limit by what each node can use. The others get their share with its overviews."""
+    """Keeps track of this node's share of the cluster's download speed limit.
+
+    The leader divides the limit by what each node can use, and sends each node its share together with the overview of the
+    cluster.
+    """
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
@@ -67,7 +77,10 @@ class SpeedShares:
         self._received_at = float("-inf")
 
     def update(self) -> int:
-        """Renew the shares and return `own_share`. Call it once per second."""
+        """Recompute the shares on the leader, or drop an expired share elsewhere, and return `own_share`.
+
+        Call it every second.
+        """
         if not (limit := self._limit()):
             self._shares = {}
             return 0
@@ -79,13 +92,15 @@ class SpeedShares:
         return self.own_share()
 
     def own_share(self) -> int:
-        """Return this node's share in bytes/s; 0: no limit. A new limit applies at once, because a download may end before
-        the next `update`."""
+        """Return this node's share of the speed limit in bytes per second; 0 if there is no limit.
+
+        A changed limit applies at once, because a download may end before the next `update`.
+        """
         limit = self._limit()
         return limit and min(limit, self._shares.get(self._replica.node_id, self._equal_share(limit)))
 
     def share_of(self, node: str) -> int:
-        """Return what the leader grants a node; 0: nothing decided."""
+        """Return the share that this leader grants a node, in bytes per second; 0 if it has not decided one."""
         return self._shares.get(node, 0)
 
     def receive(self, share: int) -> None:
@@ -107,7 +122,10 @@ class SpeedShares:
         return max(1, limit // max(1, len(self._replica.state.members)))
 
     def _divide(self, limit: int) -> None:
-        """Nodes that don't report may still download with an equal share, until they are lost."""
+        """Divide the limit among the nodes that report.
+
+        An equal share is set aside for each silent node that is not yet lost, because it may still be downloading.
+        """
         views = self._node_status.views()
         silent = sum(not view.online and not view.member.lost_since for view in views)
         uses = {
@@ -119,7 +137,7 @@ class SpeedShares:
 
 
 class UploadShares(SpeedShares):
-    """The same for the uploads of torrents."""
+    """Keeps track of this node's share of the cluster's upload limit for torrents."""
 
     def _limit(self) -> int:
         return max(0, self._replica.state.settings.upload_limit)

@@ -11,11 +11,11 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Withdraw
 
 MIN_PROGRESS_BYTES = 64 * 1024
-"""Fewer bytes don't count as progress: some servers send a byte per second."""
+"""A download must grow by this many bytes to count as making progress, because some servers send a byte per second."""
 
 
 def stall_reason(seconds: float, connections: int) -> str:
-    """Describe a download without progress."""
+    """Return the message for a download that has made no progress for this long."""
     return message("released.stalled" if connections else "released.no_peers", time=format_wait(seconds))
 
 
@@ -24,10 +24,10 @@ class StallTracker:
 
     def __init__(self) -> None:
         self._marks: dict[AttemptRef, tuple[int, float]] = {}
-        """Bytes and time of the last progress."""
+        """For each running attempt: its bytes and the time when it last made progress."""
 
     def observe(self, completed: Mapping[AttemptRef, int], now: float) -> None:
-        """Record the bytes that the running downloads have. Others are forgotten."""
+        """Record the bytes that each running download has now. Downloads that are not in `completed` are forgotten."""
         marks = {}
         for ref, size in completed.items():
             last_size, last_at = self._marks.get(ref, (size, now))
@@ -42,16 +42,16 @@ class StallTracker:
     def release_slots(
         self, state: ClusterState, node: str, running: Mapping[AttemptRef, Download], now: float
     ) -> list[Withdraw]:
-        """Return commands that free one slot for each waiting task, beginning with the download that stalled first."""
+        """Return commands that withdraw one stalled download for each waiting task, the longest stalled first."""
         timeout = state.settings.stall_timeout
         stalled = {ref: seconds for ref in running if (seconds := self.stalled_for(ref, now)) >= timeout}
         member = state.members.get(node)
         if not stalled or member is None:
             return []
         waiting = _count_waiting(state, member) if len(running) >= state.settings.slots_of(member) else 0
-        waiting = waiting or int(
-            state.downloads_left() <= 0 and any(_has_pending(state, one) for one in state.members.values())
-        )
+        is_cluster_full = state.downloads_left() <= 0
+        if not waiting and is_cluster_full and any(_has_pending(state, other) for other in state.members.values()):
+            waiting = 1  # A task waits for `max_downloads`, so freeing a slot helps even if another node runs it.
         longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[:waiting]
         return [
             Withdraw(
@@ -62,10 +62,14 @@ class StallTracker:
 
 
 def _count_waiting(state: ClusterState, member: Member) -> int:
-    """Return how many tasks wait for a slot of this node. Unassigned tasks count as one, so that slots are released
-    one at a time."""
-    return state.idle_count(member.id) or int(_has_pending(state, member))
+    """Return how many tasks wait for a slot of this node.
+
+    Unassigned tasks count as one together, so that slots are freed one at a time.
+    """
+    if idle := state.idle_count(member.id):
+        return idle
+    return 1 if _has_pending(state, member) else 0
 
 
 def _has_pending(state: ClusterState, member: Member) -> bool:
-    return any(member.may_run(group.node, group.tags) for group in state.queue.groups)
+    return any(member.may_run(requirements.node, requirements.tags) for requirements in state.queue.buckets)

@@ -65,7 +65,7 @@ def test_decision_cost_is_independent_of_the_queue_length(slots: int, monkeypatc
 
     monkeypatch.setattr(decisions, "choose", counting)
     views = [view(member) for member in crew]
-    groups = len(made.queue.groups) + 1  # and the line of the busy server
+    groups = len(made.queue.buckets) + 1  # and the line of the busy server
     assert groups < 60
     working = sum(member.slots > 0 for member in crew)  # the priority of each one's last task is checked
     while commands := decide(made, views, 1, node_timeout=20):

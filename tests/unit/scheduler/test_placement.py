@@ -15,7 +15,7 @@ from ariacluster_node.scheduler.placement import (
     MAX_PREFETCH_TASKS,
     PREFETCH_TASKS,
     Candidate,
-    candidate,
+    build_candidate,
     choose,
     explain,
     keeper_wait_reason,
@@ -72,7 +72,7 @@ def node(
         "last_assignment": last_assignment,
         "unsized": load if unsized is None else unsized,
     }
-    return candidate(view, settings=policy, fastest=fastest or speed, **known)
+    return build_candidate(view, settings=policy, fastest=fastest or speed, **known)
 
 
 def task(
