@@ -6,7 +6,7 @@ from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.standalone import ownership
-from ariacluster_node.standalone.hand_over import _local_commands, _with_sync, hand_over_commands
+from ariacluster_node.standalone.hand_over import _local_commands, _removal_commands, _with_sync
 from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state import keepers
 from ariacluster_node.state.handlers import merge_handlers
@@ -72,7 +72,7 @@ MUTATIONS = {
         "ss add add add add add add cut:b pause:a pause:a pause:a pause:a pause:a pause:a wait",
     ),
     "removals": Mutation(
-        hand_over_commands,
+        _removal_commands,
         "yield Remove(base.id, change.with_data)",
         "pass",
         "is back",

@@ -1,8 +1,8 @@
 """Turn the changes that a node has made without a leader into commands for the cluster.
 
-The node hands over whole tasks, as in a merge (`state/merge_rules.py`). If the cluster has changed a task meanwhile, its
-version stays, and gets what the user and the download have changed here: a three-way merge. Its three versions are called
-`base` (before the first local change), `own` (this node's) and `known` (the cluster's).
+The node hands over whole tasks, as in a merge (`state/merge_rules.py`). If the cluster has changed a task meanwhile, the
+cluster's version stays, and gets what the user and the download have changed here: a three-way merge. Its three versions are
+called `base` (before the first local change), `own` (this node's) and `known` (the cluster's). `me` is this node's id.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -54,11 +54,14 @@ from ariacluster_node.state.state_machine import apply
 PAUSED, CANCELED = TaskState.PAUSED, TaskState.CANCELED
 
 _REQUEST = frozenset({"urls", "document", "headers", "options"})
-"""The fields of a spec that say what is sent where."""
+"""The fields of a spec that determine which server gets the request, and with which secrets."""
 
 
 def diverged_groups(change: LocalChange, cluster: ClusterState) -> tuple[GroupSpec, GroupSpec, GroupSpec] | None:
-    """Return the common, the cluster's and the local version of a group that both sides have synced, until it is merged."""
+    """Return the common, the cluster's and the local listing of a group that both sides have synced since they were split.
+
+    Returns None for any other task, and once the local version has been handed over.
+    """
     own, known = change.task, cluster.tasks.get(change.base.id)
     if own is None or known is None or known.handed_over == task_hash(own):
         return None
@@ -71,56 +74,89 @@ def diverged_groups(change: LocalChange, cluster: ClusterState) -> tuple[GroupSp
 def hand_over_commands(
     changes: Iterable[LocalChange], cluster: ClusterState, me: str, merged: Mapping[str, GroupSpec] = {}
 ) -> Iterator[Command]:
-    """Yield the commands for each change of the node `me` that the cluster lacks. If an `ImportTask` is refused as a
-    conflict, the task has changed once more: ask again. `merged`: by task id, the merge of its `diverged_groups`."""
+    """Yield the commands that give the cluster the local changes of the node `me`, except those that it already has.
+
+    If an `ImportTask` is refused as a conflict, the cluster has changed that task again; call this function once more. `merged`
+    has the merged listing of each of the `diverged_groups`, by task id.
+    """
     for change in changes:
         base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
         had_other_lock = cluster.lock and change.login_digest != login_digest_of(cluster)
         if had_other_lock and known is not None and known.created_at != base.created_at:
-            continue  # a stranger may have chosen the id, to replace or delete a task that this node has never seen
+            continue  # A stranger may have chosen the id, to replace or delete a task that this node has never seen.
+        is_dismissed = change.dismissed and known and known.result and known.result.manifest == change.dismissed
         if not all(accepts(cluster.lock, credential) for credential in change.credentials):
             yield from _unauthorized_commands(change, cluster, me, merged.get(base.id))
-        elif change.dismissed and known and known.result and known.result.manifest == change.dismissed:
-            yield from (StopSeeding(base.id), Dismiss(base.id))  # it may have got copies or share links meanwhile
-        elif own is None and known is not None and change.with_data and _is_shared(base, known, cluster, me):
-            if known.handed_over != (deletion := short_hash((task_hash(base), me))):
-                left = replace(_without_copy(known, cluster, me), handed_over=deletion)
-                yield ImportTask(left, replaces=task_hash(known))
-        elif own is None and known is not None and not change.with_data and _is_needed(base, known, cluster, me):
-            continue  # Tidying the list here must not leave another folder with half of an update.
-        elif own is None and known is not None:
-            yield Remove(base.id, change.with_data)
+        elif is_dismissed:
+            # The task is not simply removed, because it may have got copies or share links meanwhile.
+            yield from (StopSeeding(base.id), Dismiss(base.id))
         elif own is None:
-            # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left.
-            yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
-        elif known is None or known.handed_over != task_hash(own):
-            task = _with_listing(own, merged[own.id]) if own.id in merged else own
-            if known is not None and not _replaces(change, own, known, cluster, me):
-                task = _merged(replace(change, task=task), task, cluster, me)
-            yield ImportTask(replace(task, handed_over=task_hash(own)), replaces=task_hash(known))
+            yield from _removal_commands(change, cluster, me)
+        else:
+            yield from _update_commands(change, own, cluster, me, merged.get(own.id))
+
+
+def _removal_commands(change: LocalChange, cluster: ClusterState, me: str) -> Iterator[Command]:
+    """Yield the commands for a task that a user has removed on the node `me`. Other folders that keep it lose nothing."""
+    base, known = change.base, cluster.tasks.get(change.base.id)
+    if known is None:
+        # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left.
+        yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
+    elif change.with_data and _is_shared(base, known, cluster, me):
+        # The task stays for the other folders, and loses only this node's copy.
+        deletion = short_hash((task_hash(base), me))
+        if known.handed_over != deletion:
+            remaining = replace(_without_copy(known, cluster, me), handed_over=deletion)
+            yield ImportTask(remaining, replaces=task_hash(known))
+    elif not change.with_data and _is_needed(base, known, cluster, me):
+        return  # Tidying the list on this node must not leave another folder with half of an update.
+    else:
+        yield Remove(base.id, change.with_data)
+
+
+def _update_commands(
+    change: LocalChange, own: Task, cluster: ClusterState, me: str, group: GroupSpec | None
+) -> Iterator[Command]:
+    """Yield the import of a task that the node `me` has added or changed, unless the cluster already has that version.
+
+    `group` is the merged listing if both sides have synced the task.
+    """
+    known = cluster.tasks.get(change.base.id)
+    if known is not None and known.handed_over == task_hash(own):
+        return
+    task = _with_listing(own, group) if group else own
+    if known is not None and not _replaces(change, own, known, cluster, me):
+        task = _merged(replace(change, task=task), task, cluster, me)
+    yield ImportTask(replace(task, handed_over=task_hash(own)), replaces=task_hash(known))
 
 
 def _unauthorized_commands(
     change: LocalChange, cluster: ClusterState, me: str, group: GroupSpec | None
 ) -> Iterator[Command]:
-    """Yield the commands for a change that this node has accepted only because it had missed the lock, a new password or the
-    end of a token. It must not make another node download, replace or delete anything. `group`: the merged listing."""
+    """Yield the commands for a change by a client whose credential the cluster doesn't accept.
+
+    This node has allowed the change only because it had missed the lock, a new password or the revocation of a token. The
+    change must not make another node download, replace or delete anything. `group` is the merged listing, if any.
+    """
     base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
     version = task_hash(own) or short_hash((task_hash(base), me))
     if known is None:
-        yield (
-            ImportTask(replace(from_stranger(cluster, own), handed_over=version), 0)
-            if own
-            else ImportRemovals((base.id,))
-        )
+        if own:
+            yield ImportTask(replace(from_stranger(cluster, own), handed_over=version), replaces=0)
+        else:
+            yield ImportRemovals((base.id,))
     elif known.handed_over != version:
-        task = _with_unauthorized_edits(change, own, cluster, me, group) if own else _kept(change, known, cluster, me)
+        task = (
+            _with_unauthorized_edits(change, own, cluster, me, group)
+            if own
+            else _after_unauthorized_removal(change, known, cluster, me)
+        )
         if task != known:
             yield ImportTask(replace(task, handed_over=version), replaces=task_hash(known))
 
 
-def _kept(change: LocalChange, known: Task, cluster: ClusterState, me: str) -> Task:
-    """Return the cluster's version of a task that a stranger has removed here. It loses at most the files of this node."""
+def _after_unauthorized_removal(change: LocalChange, known: Task, cluster: ClusterState, me: str) -> Task:
+    """Return the cluster's version of a task that a stranger has removed on this node. It loses at most this node's copy."""
     left = _without_copy(known, cluster, me) if change.with_data else known
     must_run_again = left.state is TaskState.PENDING and known.state is not TaskState.PENDING
     return paused_for_review(cluster, left, left.updated_at) if must_run_again else left
@@ -145,18 +181,21 @@ def _with_unauthorized_edits(
 
 
 def _with_listing(own: Task, group: GroupSpec) -> Task:
-    """Return the local version of a group with a merged listing, which none of its attempts has downloaded."""
+    """Return the local version of a group with a merged listing. Its earlier attempts can no longer complete it."""
     return replace(own, spec=replace(own.spec, group=group), outdated_attempt=own.attempt)
 
 
 def _is_shared(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
-    """Return whether `me` had a copy of the task, and other folders keep it, too."""
+    """Return whether the node `me` had a copy of the task in `base`, and other folders keep the task in the cluster, too."""
     folder = _folder_of(cluster, me)
     return bool(base.copy_in(folder) and other_keepers(known, folder, folders_of(cluster.members)))
 
 
 def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
-    """Return whether the cluster has work left on a group for other keepers, or for a request that `me` has not seen."""
+    """Return whether a group that was removed on the node `me` must stay in the cluster.
+
+    It must stay if work is left for other keepers, or for a request that `me` has not seen.
+    """
     if known.listing is None:
         return False
     has_failed_since = known.state is TaskState.FAILED and base.state is not TaskState.FAILED
@@ -167,7 +206,7 @@ def _is_needed(base: Task, known: Task, cluster: ClusterState, me: str) -> bool:
 
 
 def _stops_only_here(own: Task, known: Task, cluster: ClusterState, me: str) -> bool:
-    """Return whether a group has stopped on `me` but has other keepers, for which it must go on."""
+    """Return whether a group was paused, canceled or failed on the node `me`, but must go on for its other keepers."""
     return own.listing is not None and own.state in STOPPED and _is_shared(own, known, cluster, me)
 
 
@@ -176,11 +215,11 @@ def _folder_of(cluster: ClusterState, node: str) -> str:
 
 
 def _without_copy(task: Task, cluster: ClusterState, me: str) -> Task:
-    """Return the task after a user has deleted its files on `me`, which then no longer keeps them."""
+    """Return the task after a user has deleted its files on the node `me`, whose folder then no longer keeps the task."""
     folder, folders = _folder_of(cluster, me), folders_of(cluster.members)
     if (copy := task.copy_in(folder)) is None:
         return task
-    # The copy stays in the table until its node has found it empty, because a restart may have interrupted the deletion.
+    # The copy stays listed until its node has found the files gone, because a restart may have interrupted the deletion.
     state = CopyState.PARTIAL if task.listing else CopyState.DAMAGED
     left = replace(keepers.dismissed(copy), state=state, left_out=bool(task.spec.copies))
     task = replace(task, copies=(*(other for other in task.copies if other is not copy), left))
@@ -194,12 +233,12 @@ def _replaces(change: LocalChange, own: Task, known: Task, cluster: ClusterState
     """Return whether the local version of a task can take the place of the cluster's as a whole."""
     if task_hash(known) != task_hash(change.base) or _stops_only_here(own, known, cluster, me):
         return False
-    # A node that has taken a delivery over has given up the result, which the cluster can still deliver.
+    # A node that has taken over a delivery has discarded the task's result. The cluster keeps it, and can still deliver it.
     return own.result == change.base.result or not _is_delivery(change.base, cluster, me)
 
 
 def _is_delivery(task: Task, cluster: ClusterState, me: str) -> bool:
-    """Return whether another folder has the files of the task, and that of `me` waits for them."""
+    """Return whether another folder has the files of the task, and the folder of the node `me` waits for them."""
     folder = _folder_of(cluster, me)
     return bool(folders_with_files(task) - {folder}) and is_wanted_in(task, folder, folders_of(cluster.members))
 
@@ -210,12 +249,14 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if task.state is not CANCELED or change.base.state is CANCELED:
         state = ClusterState()
         state.members, state.settings = cluster.members, cluster.settings
-        state.put(task := _with_torrent(_with_progress(change, own, cluster, me), own))
+        task = _with_torrent(_with_progress(change, own, cluster, me), own)
+        state.put(task)
         if _stops_only_here(own, task, cluster, me):
             change = replace(change, has_run_control=False)
         commands = tuple(_local_commands(change, own, task, me))
         apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
-        task = _with_torrent(state.tasks[own.id], own)  # again, because it may have this link only now
+        # The torrent is added a second time, because the commands may just have given the task the matching link.
+        task = _with_torrent(state.tasks[own.id], own)
         if task.spec != cluster.tasks[own.id].spec:
             task = _with_senders(task, own)
     if own.result and own.result == task.result:
@@ -230,7 +271,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
 
 
 def _with_senders(task: Task, own: Task) -> Task:
-    """Return the task with the record of who has changed it here, which a later lock needs."""
+    """Return the task with the marks from `own` that say who has changed it on this node. Locking the cluster needs them."""
     return replace(
         task,
         is_anonymous=task.is_anonymous or own.is_anonymous,
@@ -244,11 +285,11 @@ def _with_senders(task: Task, own: Task) -> Task:
 def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_retried: bool) -> Task:
     """Return the cluster's version of a group with the keepers of both sides and the newer listing.
 
-    It runs again if a user has synced or retried it here, or if it is to get a keeper.
+    The group runs again if a user has synced or retried it on this node, or if it gets a new keeper.
     """
     assert own.listing is not None
     unknown = [copy for copy in own.copies if not (known.copy_in(copy.folder) or base.copy_in(copy.folder))]
-    # The cluster may know a new keeper already, as a folder that the files only pass through.
+    # A new keeper is not always unknown: the cluster may already list a temporary copy in that folder.
     added = _keepers(own) - _keepers(base)
     if not is_retried and own.spec.group == base.spec.group and not (unknown or added):
         return known
@@ -261,7 +302,7 @@ def _with_sync(base: Task, own: Task, known: Task, cluster: ClusterState, *, is_
 
 
 def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
-    """Return the cluster's version of a task with what this node has seeded. Seeding that either side has ended stays so."""
+    """Return the cluster's version of a task with this node's upload counts. Seeding that either side has ended stays ended."""
     is_changed = own.seeding is not change.base.seeding or own.result != change.base.result
     return replace(
         known,
@@ -272,7 +313,7 @@ def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
 
 
 def _with_torrent(task: Task, own: Task) -> Task:
-    """Return the task with the torrent that this node has found behind its link."""
+    """Return the task with the torrent that this node has fetched from its link, if the task still has the same link."""
     task = replace(task, metadata=task.metadata or own.metadata)
     if task.torrent or not own.torrent or task.spec.urls != own.spec.urls or not has_same_route(own.spec, task.spec):
         return task
@@ -281,17 +322,24 @@ def _with_torrent(task: Task, own: Task) -> Task:
 
 
 def _as_last_checked(copy: Copy, own: Task) -> Copy:
-    """Return the copy with the damage that this node has found, because a user may have taken its files away."""
+    """Return the copy with the state and damage that this node has last seen, if the files were downloaded there.
+
+    A user may have removed the files since the download.
+    """
     found = own.copy_in(copy.folder)
     return replace(copy, state=found.state, damage=found.damage) if found and found.original else copy
 
 
 def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Iterator[Command]:
-    """Yield the commands that repeat on `known` what has happened here. The user's last word here decides whether the task
-    runs, and otherwise the cluster's."""
+    """Yield the commands that repeat this node's changes of a task on the cluster's version, `known`.
+
+    If a user has paused, resumed, retried or canceled the task on this node, that decides whether it runs. Otherwise the
+    cluster's state does.
+    """
     result, wanted = _new_result(change), own.state if change.has_run_control else known.state
     if known.state in STOPPED and (result or wanted not in STOPPED):
-        yield Resume(own.id) if known.state is PAUSED else Retry(own.id)  # a task that has ended takes no edits
+        # This comes first, because a task that has ended accepts no edits.
+        yield Resume(own.id) if known.state is PAUSED else Retry(own.id)
     yield from _edits(change.base, own, known)
     if result:
         original = next((copy for copy in own.copies if copy.original), None)
@@ -302,12 +350,12 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
         yield Pause(own.id)
     elif wanted is CANCELED:
         yield Cancel(own.id)
-    elif change.has_run_control:  # canceling a completed task only ends its moves and copies
+    elif change.has_run_control:  # Canceling a completed task doesn't change its state, but ends its moves and copies.
         yield from (CancelCopy(own.id, folder, CopyJob.USER) for folder in _user_jobs(change.base) - _user_jobs(own))
 
 
 def _is_leaving(task: Task, cluster: ClusterState) -> bool:
-    """Return whether the files only wait where they were downloaded until they are delivered to other nodes."""
+    """Return whether the task's files are only temporarily where they were downloaded, until they are delivered elsewhere."""
     targets = target_folders(task, folders_of(cluster.members))
     is_at_target = any(copy.original and copy.folder in targets for copy in task.copies)
     return task.state is TaskState.DELIVERING and not (is_at_target or task.spec.copies)
@@ -326,7 +374,7 @@ def _keepers(group: Task) -> set[str]:
 
 
 def _new_result(change: LocalChange) -> Result | None:
-    """Return what the node has downloaded alone, unless it has lost the files before the task was completed."""
+    """Return the result of a download that the node has finished alone; None if it lost the files before delivery."""
     own = change.task
     if own is None or own.result == change.base.result:
         return None
@@ -334,22 +382,22 @@ def _new_result(change: LocalChange) -> Result | None:
 
 
 def _with_progress(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
-    """Return the cluster's version of a task with what `me` has downloaded alone."""
+    """Return the cluster's version of a task with the attempts, partial data and syncs that the node `me` has made alone."""
     base, known = change.base, cluster.tasks[own.id]
     is_new_run = not _is_delivery(change.base, cluster, me)
     if own.listing:
         known = _with_sync(
             base, own, known, cluster, is_retried=is_new_run and own.outdated_attempt != base.outdated_attempt
         )
-    has_old_result = known.result is not None and known.result == base.result != own.result
+    has_old_result = known.result is not None and known.result == base.result and own.result != base.result
     if has_old_result and (is_new_run or own.result) and folders_with_files(known) <= folders_with_files(base):
-        # Its files were lost or out of reach, and this node has started it again.
+        # The task's files were lost or out of reach, and this node has started to download them again.
         known = replace(without_files(cluster, known, own.updated_at), state=TaskState.PENDING)
     if known.result is not None:
         return known
     runs_elsewhere = known.assigned_to not in (None, me)
     if own.attempt > known.attempt and (own.result is not None or not runs_elsewhere):
-        # The cluster accepts files only of attempts that it knows, and must not use their numbers again.
+        # The cluster needs this attempt's number: it accepts files only from known attempts, and must not reuse numbers.
         known = replace(known, attempt=own.attempt, node=known.assigned_to or me)
     if own.data_node != me or me in (known.data_node, *known.spare_nodes) or known.state is CANCELED:
         return known
@@ -359,18 +407,18 @@ def _with_progress(change: LocalChange, own: Task, cluster: ClusterState, me: st
 
 
 def _edited_fields(base: Task, own: Task, known: Task) -> set[str]:
-    """Return the fields of the spec that the cluster's task takes from this node's."""
+    """Return the names of the spec fields that a user has edited on this node, and that the cluster's task can adopt."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
-    names -= {"group"}  # see `_with_sync`
+    names -= {"group"}  # `_with_sync` merges the listing.
     if known.result is not None and not known.listing:
-        # An edit of any other field would be refused as a whole.
-        names &= (
-            {"deliver_to", "copies", "options"}
-            if known.seeding and own.result == known.result
-            else {"deliver_to", "copies"}
-        )
+        # A downloaded task refuses the whole edit if it changes any other field.
+        editable = {"deliver_to", "copies"}
+        if known.seeding and own.result == known.result:
+            editable.add("options")
+        names &= editable
     if names & _REQUEST:
-        # A mix could send the secrets of one side to the server or proxy of the other. No command brings an upload back.
+        # These fields are taken all or none, because a mix could send one side's secrets to the other side's server or proxy.
+        # None are taken if this node's spec has an uploaded document that the cluster's lacks: no command can restore that.
         is_possible = own.spec.document in (None, known.spec.document)
         names = names | _REQUEST if is_possible else names - _REQUEST
     return names
@@ -381,7 +429,7 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     names = _edited_fields(base, own, known)
     current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
     if edited.urls != current.urls and not known.listing:
-        # If the new link didn't get the login here, it must not get it in the cluster before the edit arrives.
+        # If the user has dropped the login for the new link, the cluster must not send it between `Relink` and `Edit` either.
         drops_secrets = public_options(edited.options) == edited.options
         yield Relink(base.id, edited.urls, edited.headers, drops_secrets=drops_secrets)
         current = with_links(current, edited.urls, drops_secrets=drops_secrets)

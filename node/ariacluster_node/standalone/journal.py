@@ -17,11 +17,11 @@ CREATE TABLE IF NOT EXISTS changes (task TEXT PRIMARY KEY, change BLOB NOT NULL)
 """
 
 _PUT = "INSERT INTO changes VALUES (?, ?) ON CONFLICT (task) DO UPDATE SET change = excluded.change"
-"""An update keeps the row's number, and with it the order in which the tasks were added."""
+"""Inserts or updates the change of one task. An update keeps the rowid, and so the order in which the tasks were added."""
 
 
 class Journal:
-    """The last change of each task. The file is created with the first one. All methods block."""
+    """An SQLite file with the latest local change of each task. All methods block, and the first `save` creates the file."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -42,7 +42,7 @@ class Journal:
             ) from error
 
     def save(self, changes: Mapping[str, LocalChange | None]) -> None:
-        """Store the changes durably, all or none; None deletes one. Raises `Unavailable` with the reason."""
+        """Store the changes by task id durably, in one transaction. None deletes a task's entry. Raises `Unavailable`."""
         try:
             with_reserve(self.path.parent, lambda: self._save(changes))
         except (OSError, sqlite3.Error) as error:

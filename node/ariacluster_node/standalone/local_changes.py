@@ -1,4 +1,4 @@
-"""Apply commands to a node's own copy of the state, and record what they change. `hand_over.py` takes it from there."""
+"""Apply commands to a standalone node's copy of the state, and record the changes for `hand_over.py`."""
 
 from collections.abc import Collection, Iterable
 from itertools import islice
@@ -74,56 +74,70 @@ _LOCAL = (
 
 
 class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A task before and after the changes of this node."""
+    """A task before and after the changes that this node has made without a leader. This is what the journal stores."""
 
     task: Task | None
-    """None if it was removed."""
+    """The task after the changes; None if it was removed."""
     base: Task
-    """The task before the first change, or as it was submitted."""
+    """The task before the first change, or as it was submitted if it was added on this node."""
     with_data: bool = False
-    """Its removal also deletes its files."""
+    """Whether the removal of the task also deletes its files."""
     has_run_control: bool = False
-    """There was a `RunControl` among the changes."""
+    """Whether a user has said here if the task should run, with a `RunControl` command such as a pause or a retry."""
     login_digest: bytes = b""
-    """The digest of this node's lock at the first change; empty if it had none."""
+    """The digest of this node's lock at the first change; empty if the cluster was open."""
     credentials: frozenset[bytes] = frozenset()
-    """Those of the clients that have made the changes, except owners. The cluster's lock may have ended them meanwhile."""
+    """The credentials of the clients that have made the changes, except owners.
+
+    The hand-over checks them again, because the cluster may have revoked them meanwhile.
+    """
     dismissed: str = ""
-    """The manifest of its result, if an aria2 client has only cleared it from its list."""
+    """If an aria2 client has only cleared the task from its list: the manifest id of the task's result; else empty."""
     is_foreign: bool = False
-    """Another node is to run the task. This one has only edited it, or reported its own copy."""
+    """Whether running the task is left to another node, because this node has only edited it or reported its own copy.
+
+    This is how `LocalTable._claimed` survives a restart: the flag is set for the changed tasks that are not in that set.
+    """
 
 
 class LocalWork(NamedTuple):
     """The work that a node has to do alone, found by `LocalTable.find_work`."""
 
     queue: PendingQueue
+    """The pending tasks that this node runs."""
     abandoned: list[str]
-    """The ids of the tasks that it takes over from lost nodes."""
+    """The ids of the tasks that this node takes over from lost nodes."""
     delivered: list[str]
-    """The ids of its groups that wait only for lost keepers."""
+    """The ids of the groups that this node can complete, because it has all files and only lost keepers lack them."""
 
 
 class LocalTable:
-    """The copy of the state that the node `me` works on, and its `changes` by task id. Takes over both arguments.
+    """The copy of the state that a standalone node works on, together with the changes that it has made.
 
-    Building it takes time in proportion to the pending tasks.
+    The constructor applies `changes`, which are keyed by task id, to `state`, and the table goes on modifying both. Building it
+    takes time in proportion to the pending tasks.
     """
 
     def __init__(self, state: ClusterState, me: Member, changes: dict[str, LocalChange]) -> None:
         self.state = state
         self.changes = changes
         self.reach: Reach | None = None
-        """None while the node starts no task of the cluster: until it has looked at the others, and once it has a leader."""
+        """The members that this node can reach. While this is None, the node takes no tasks from the rest of the cluster.
+
+        It is None until the first check, and again once a leader is back.
+        """
         self._me = state.record_of(me)
         self._folders = folders_of(state.members)
-        self._started = {task_id for task_id, change in changes.items() if not change.is_foreign}
-        """Unlike `changes`, this keeps the tasks that are handed over: the leader may be lost before the others follow."""
+        self._claimed = {task_id for task_id, change in changes.items() if not change.is_foreign}
+        """The ids of the tasks that this node has added, run or taken over, or that a user has paused or resumed here.
+
+        The journal stores this as `LocalChange.is_foreign`. The set is needed besides, because a task leaves `changes` when it
+        is handed over, and this node must go on running it if the leader is lost again before the hand-over is complete.
+        """
         for task_id, change in changes.items():
             _overlay(state, task_id, change)
-        for (
-            task_ids
-        ) in state.torrents.values():  # the tasks of other nodes are no duplicates now, see `_accept_duplicate`
+        # The torrents of other nodes are out of reach, so they don't count as duplicates; see `_accept_duplicate`.
+        for task_ids in state.torrents.values():
             task_ids.intersection_update([task_id for task_id in task_ids if self.runs(state.tasks[task_id])])
         self.queue = self.find_work().queue
         """The pending tasks that this node runs."""
@@ -132,7 +146,7 @@ class LocalTable:
         """Return whether this node runs the task whenever it is pending."""
         if ownership.is_kept_elsewhere(task, self._me, self._folders) and task.spec.node not in self._me.references:
             return False
-        if task.id in self._started or ownership.belongs_to(task, self._me):
+        if task.id in self._claimed or ownership.belongs_to(task, self._me):
             return True
         if self.reach is None or task.state is not TaskState.PENDING:
             return False
@@ -146,13 +160,13 @@ class LocalTable:
         return task.id in self.changes or ownership.concerns(task, self._me, self._folders) or self.runs(task)
 
     def follow(self, committed: ClusterState, me: Member) -> None:
-        """Take everything but the tasks from the replicated state, and mark the members that `reach` has as lost.
+        """Take everything but the tasks from the replicated state, and mark the members that `reach` lists as lost.
 
-        `me`: this node, which may not have registered yet.
+        `me` is this node's own record, because the replicated state may not have it yet.
         """
         state, known = self.state, committed.members.get(me.id)
         self._me = replace(me.registered(known), lost_since=0) if known else me
-        if known:  # otherwise this node is still joining, and keeps the members and settings that it has brought
+        if known:  # A node that is still joining keeps the members and settings that it has brought.
             state.members, state.settings, state.usage = committed.members, committed.settings, committed.usage
         members = state.members | committed.members | {me.id: self._me}
         lost_since = self.reach.lost_since if self.reach else {}
@@ -162,7 +176,10 @@ class LocalTable:
         state.history, state.successor, state.term = committed.history, committed.successor, committed.term
 
     def find_work(self) -> LocalWork:
-        """Find the work that follows from `reach`. Changes nothing, and takes time in proportion to the unfinished tasks."""
+        """Find the tasks that this node must run, take over or complete, given the members that it can reach.
+
+        This changes nothing, so it can run in a thread. It takes time in proportion to the unfinished tasks.
+        """
         state, found = self.state, LocalWork(PendingQueue(), [], [])
         for task_id in state.by_state[TaskState.PENDING].values():
             if self.runs(task := state.tasks[task_id]):
@@ -181,21 +198,26 @@ class LocalTable:
         return found
 
     def _is_delivered_here(self, task: Task) -> bool:
+        """Return whether this node keeps all files of a delivering group, and no available keeper still waits for them."""
         copy = task.copy_in(self._me.folder)
         if not (task.listing and task.state is TaskState.DELIVERING and copy and copy.state is CopyState.STORED):
             return False
         return not copy.surplus and is_delivered(task, self._folders)
 
     def start_work(self, work: LocalWork, proposal: Proposal) -> ApplyResult:
-        """Act on the result of `find_work`. `proposal` has no commands, and gives the id and the time."""
+        """Take over and complete the tasks that `find_work` has found.
+
+        `proposal` has no commands, only the id and time to use.
+        """
         self.queue = work.queue
         taken = [self._take_over(self.state.tasks[task_id], proposal.at) for task_id in work.abandoned]
         applied = self._apply(replace(proposal, commands=tuple(map(FinishDelivery, work.delivered))))
         return applied._replace(changes=(*taken, *applied.changes))
 
     def apply(self, proposal: Proposal, refusal: Refusal) -> ApplyResult:
-        """Apply the commands that need no leader. The others get `refusal`."""
-        if (committed := self.state.recent_proposals.get(proposal.id)) is not None:  # just before the leader was lost
+        """Apply the commands that need no leader to the local copy. All other commands get `refusal` as their outcome."""
+        if (committed := self.state.recent_proposals.get(proposal.id)) is not None:
+            # The cluster has committed this proposal just before the leader was lost.
             return ApplyResult(committed)
         outcomes: list[Outcome] = [None] * len(proposal.commands)
         # These commands go to the state machine. The key is their position in the proposal.
@@ -205,7 +227,7 @@ class LocalTable:
             if not self._allows(command):
                 outcomes[position] = refusal
                 continue
-            if task := self._claimed_by(command):
+            if task := self._task_to_take_over(command):
                 taken.append(self._take_over(task, proposal.at))
                 if isinstance(command, Resume | Retry):
                     self._note_run_control(task.id)
@@ -220,6 +242,7 @@ class LocalTable:
         return applied._replace(outcomes=tuple(outcomes), changes=changes)
 
     def _note_sender(self, proposal: Proposal, changes: Iterable[Change]) -> None:
+        """Add the credential of the proposal's client to the records of the tasks that it has changed."""
         credential = proposal.credential
         is_owner = credential is None or (credential == ANONYMOUS and not proposal.is_anonymous)
         sender = frozenset[bytes]() if is_owner else frozenset({credential or ANONYMOUS})
@@ -227,10 +250,11 @@ class LocalTable:
             task = after or before
             assert task is not None
             known = self.changes[task.id]
-            # A removal leaves nothing of what others have changed before.
-            self.changes[task.id] = replace(known, credentials=known.credentials | sender if after else sender)
+            # After a removal, only the remover's credential matters, because the earlier changes are gone.
+            self.changes[task.id] = replace(known, credentials=(known.credentials | sender) if after else sender)
 
     def _apply(self, proposal: Proposal) -> ApplyResult:
+        """Run the proposal through the state machine without writing history, and record the changed tasks."""
         state = self.state
         history, state.history = state.history, History()
         # This node has checked the credential, and its lock may be newer than that of the state.
@@ -238,10 +262,10 @@ class LocalTable:
         state.history = history
         pairs = zip(proposal.commands, applied.outcomes, strict=True)
         accepted = [command for command, outcome in pairs if outcome is None]
-        self._started.update(command.task for command in accepted if isinstance(command, Assign | RunControl))
+        self._claimed.update(command.task for command in accepted if isinstance(command, Assign | RunControl))
         # A client may repeat a `Submit` that the cluster already has. That changes nothing, so the task stays the cluster's.
         submitted = {command.task for command in accepted if isinstance(command, Submit)}
-        self._started.update(after.id for _, after in applied.changes if after and after.id in submitted)
+        self._claimed.update(after.id for _, after in applied.changes if after and after.id in submitted)
         dismissed = {command.task for command in accepted if isinstance(command, Dismiss)}
         for change in applied.changes:
             self._record(change, dismissed)
@@ -251,14 +275,15 @@ class LocalTable:
         return applied._replace(events=())
 
     def _allows(self, command: Command) -> bool:
-        # A user may add the link of any group again, for its keepers.
+        """Return whether this node may apply the command without a leader."""
+        # A sync is allowed for any group, because a user may add the link of any group again.
         if isinstance(command, Submit | Sync):
             return True
         if not isinstance(command, _LOCAL):
             return False
         if (task := self.state.tasks.get(command.task)) is None:
             return command.task in self.state.removed_ids
-        if isinstance(command, Assign):  # This node may have decided that while it was the leader.
+        if isinstance(command, Assign):  # The command may date from when this node led and assigned to others.
             return command.node == self._me.id and self.runs(task)
         if isinstance(command, Remove) and command.data and task.copy_in(self._me.folder) is None:
             # This node has nothing to delete, and must not delete the files of others.
@@ -266,8 +291,11 @@ class LocalTable:
             return self.is_own(task) and not has_files_elsewhere
         return self.is_own(task)
 
-    def _claimed_by(self, command: Command) -> Task | None:
-        """Return the task if this folder waits for it, another node has it, and a user now says whether it should run."""
+    def _task_to_take_over(self, command: Command) -> Task | None:
+        """Return the task that this node takes over because of a user's pause, resume, retry or cancel, if any.
+
+        That happens if this node's folder waits for the task's files, and another node has or runs the task.
+        """
         if not isinstance(command, Pause | Resume | Retry | Cancel):
             return None
         task = self.state.tasks.get(command.task)
@@ -276,21 +304,21 @@ class LocalTable:
         if task.result is None:
             is_here = self.runs(task) if task.state is TaskState.PENDING else task.assigned_to == self._me.id
             return None if is_here else task
-        return None if isinstance(command, Cancel) else task  # Canceling ends only the delivery then.
+        return None if isinstance(command, Cancel) else task  # Canceling a downloaded task only ends its delivery.
 
     def _take_over(self, task: Task, at: int) -> Change:
-        """Make the task pending for this node, and keep what the folder has of it."""
+        """Make the task pending, so that this node runs it. The files that its folder already has are kept."""
         reopened = without_files(self.state, task, at) if task.result else task
         pending = replace(reopened, state=TaskState.PENDING, reason="standalone.taken_over", updated_at=at)
         self.state.put(pending)
-        self._started.add(task.id)
+        self._claimed.add(task.id)
         self._record(change := Change(task, pending))
         return change
 
     def _accept_duplicate(self, command: Command) -> Command:
-        """Accept a link that only other nodes have or download, because their files are out of reach now.
+        """Return a `Submit` without its duplicate check if only other nodes have that file, because they are out of reach now.
 
-        Unless the user has named a target, the new download stays on this node.
+        Unless the user has named a target, the new download stays on this node. Other commands are returned unchanged.
         """
         if not (isinstance(command, Submit) and command.reject_duplicate):
             return command
@@ -313,6 +341,7 @@ class LocalTable:
             self.changes[task_id] = replace(self.changes[task_id], has_run_control=True, is_foreign=False)
 
     def _record(self, change: Change, dismissed: Collection[str] = ()) -> None:
+        """Update a task's entry in `changes`, and the local queue, after one change of the task."""
         before, after = change
         task = after or before
         assert task is not None
@@ -322,9 +351,9 @@ class LocalTable:
         if after is None and task.result and task.id in dismissed:
             known = replace(known, dismissed=task.result.manifest)
         if ownership.belongs_to(before or task, self._me):
-            self._started.add(task.id)
+            self._claimed.add(task.id)
         with_data = self.state.removed_ids.get(task.id, False)
-        self.changes[task.id] = replace(known, task=after, with_data=with_data, is_foreign=task.id not in self._started)
+        self.changes[task.id] = replace(known, task=after, with_data=with_data, is_foreign=task.id not in self._claimed)
         if before is not None and before.state is TaskState.PENDING:
             self.queue.discard(before)
         if after is not None and after.state is TaskState.PENDING and self.runs(after):
@@ -337,6 +366,7 @@ def login_digest_of(state: ClusterState) -> bytes:
 
 
 def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
+    """Put the local version of a task into the state, or remove the task if it was removed locally."""
     known = state.tasks.get(task_id)
     if change.task is None:
         if known is not None:

@@ -26,6 +26,7 @@ from ariacluster_node.state.commands import Command, ImportTask, Outcome, Propos
 from ariacluster_node.state.credential_encryption import reencrypt_task
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.replica_mode import Fallback
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, until_next
@@ -33,29 +34,35 @@ from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, unt
 log = structlog.get_logger()
 
 STANDALONE_AFTER_S = 3.0
-"""Seconds without a leader until a node works alone: several elections."""
+"""Seconds without a leader after which a node starts to work alone. That is enough for several elections."""
 
 RETURN_S = 5.0
-"""Seconds that a node waits until the leader has noticed that it is back. Before that, the leader would take its running
-downloads away at once."""
+"""The most seconds that a hand-over waits for the leader to notice that this node is back.
+
+A leader that still considers the node lost would take its running downloads away at once.
+"""
 
 POLL_INTERVAL_S = 0.1
-"""Seconds between checks while a switch is due."""
+"""Seconds between two checks while the node is about to enter or leave standalone mode."""
 
 REACH_INTERVAL_S = 1.0
 """Seconds between two checks of which members a standalone node reaches."""
 
 IDLE_INTERVAL_S = 3600.0
+"""Seconds between two checks while the node is in its cluster. Any change in Raft wakes the service earlier."""
 
 TASKS_PER_STEP = 200
-"""Tasks that are handed over together."""
+"""The number of changed tasks that are handed over to the cluster in one batch."""
 
 MAX_ROW_BYTES = 30 * 1024
-"""A larger task is handed over without its history, because it must fit into one log entry."""
+"""The largest encoded task that fits into a log entry. A larger one is handed over without its long lists."""
 
 
-class Standalone:
-    """The `Fallback` of a replica. `merge_listings` makes one group of its `diverged_groups`."""
+class Standalone(Fallback):
+    """The service that moves a node into standalone mode when it has no leader, and back when a leader returns.
+
+    The function `merge_listings` takes the three versions of a group that `diverged_groups` returns, and merges them into one.
+    """
 
     def __init__(
         self,
@@ -70,19 +77,24 @@ class Standalone:
         self._replica = replica
         self._local_node = local_node
         self._data_folder = data_folder
-        self.changes: dict[str, LocalChange] = {}
+        self._changes: dict[str, LocalChange] = {}
         self._journal: Journal | None = None
         self._table: LocalTable | None = None
         self._unsaved: dict[str, None] = {}
+        """The ids of the tasks whose changes are not in the journal yet, as an ordered set."""
         self._silent_since: dict[str, float] = {}
-        """By the id of each member that has not answered since this node lost its leader: since when, in loop time."""
+        """For each member that has not answered since this node lost its leader: since when, on the event loop's clock."""
         self._lock = asyncio.Lock()
-        """Held while the changes are made, saved, copied or handed over."""
+        """A lock that is held while the local changes are made, saved, copied or handed over."""
         self._wake = WakeEvent()
 
     @property
     def has_handed_over(self) -> bool:
-        return self._journal is not None and not self.changes
+        return self._journal is not None and not self._changes
+
+    @property
+    def changes(self) -> dict[str, LocalChange]:
+        return self._changes
 
     @property
     def queue(self) -> PendingQueue:
@@ -100,8 +112,10 @@ class Standalone:
             self._table.follow(self._replica.committed, self._local_node.member)
 
     async def run(self) -> None:
-        """Run until cancelled. Start it before the other services: until then, the replica doesn't know that it has to wait
-        for the saved changes."""
+        """Load the saved changes, and then enter and leave standalone mode as the leader goes and comes, until cancelled.
+
+        Start this before the other services. Until then, the replica doesn't know that it has to wait for the saved changes.
+        """
         replica, now = self._replica, asyncio.get_running_loop().time
         replica.fallback = self
         replica.consensus.on_change(self._wake)
@@ -113,12 +127,13 @@ class Standalone:
                 had_leader, since = replica.has_leader, now()
             try:
                 await self._follow_reach()
-                if had_leader and (replica.standalone or self.changes) and self._may_hand_over(now() - since):
+                if had_leader and (replica.standalone or self._changes) and self._may_hand_over(now() - since):
                     await self._hand_over()
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
                     await self._begin()
             except AriaClusterError as error:
-                (log.debug if error.detail == last_error else log.warning)("hand-over delayed", reason=error.detail)
+                write_log = log.debug if error.detail == last_error else log.warning
+                write_log("hand-over delayed", reason=error.detail)
                 last_error = error.detail
             await self._wake.wait(self._pause())
 
@@ -130,7 +145,7 @@ class Standalone:
     async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
         async with self._lock:
             replica = self._replica
-            # Without a consensus, the node is moving to another cluster, and may have packed its changes already.
+            # Without a Raft status, the node is moving to another cluster, and `move_to` may have saved the changes already.
             if self._table is None or not replica.standalone or replica.status is None:
                 return None
             applied = self._table.apply(proposal, Refusal(NoQuorum.code, replica.needs_cluster()))
@@ -142,8 +157,10 @@ class Standalone:
             return applied.outcomes
 
     async def move_to(self, into: Membership) -> ClusterState:
-        """Store the changes for the next cluster, and return a copy of the state that they are based on. They are handed over
-        after that is imported. The consensus must be stopped."""
+        """Save the local changes for the cluster `into` that this node is about to join, and return a copy of the old state.
+
+        The changes are based on that state, so they are handed over after it has been imported. Raft must be stopped.
+        """
         assert self._local_node.membership is not None
         reencrypt = partial(
             reencrypt_task, old=bytes.fromhex(self._local_node.membership.key), new=bytes.fromhex(into.key)
@@ -153,14 +170,14 @@ class Standalone:
             Journal(self._data_folder.local_changes_path(into.cluster_id)).save(
                 {
                     task_id: replace(change, task=change.task and reencrypt(change.task), base=reencrypt(change.base))
-                    for task_id, change in self.changes.items()
+                    for task_id, change in self._changes.items()
                 }
             )
 
         async with self._lock:
             await self._load()
             try:
-                if self.changes:
+                if self._changes:
                     await finish_in_thread(save)
             except Unavailable as error:
                 raise StartFailed(error.message) from error
@@ -169,22 +186,23 @@ class Standalone:
     # -- without a leader -----------------------------------------------------------------------------------------
 
     async def _begin(self) -> None:
+        """Enter standalone mode on a copy of the state, unless a leader appears or the log advances meanwhile."""
         async with self._lock:
             before = self._replica.status
             if before is None or not before.replayed:
-                return  # with a part of its log, the node would repeat downloads that it has finished
+                return  # With only a part of its log applied, the node would repeat downloads that it has finished.
             state = await self._copy_state()
-            table = await finish_in_thread(LocalTable, state, self._local_node.member, self.changes)
+            table = await finish_in_thread(LocalTable, state, self._local_node.member, self._changes)
             status = self._replica.status
             if status is not None and status.leader is None and status.applied == before.applied:
                 self._table = table
                 self.follow()
                 self._replica.use_local(table.state)
                 self._wake()
-                log.info("working without a leader", unsynced_tasks=len(self.changes))
+                log.info("working without a leader", unsynced_tasks=len(self._changes))
 
     async def _follow_reach(self) -> None:
-        """If this node reaches other members than before, find its tasks anew, and take over those of lost nodes."""
+        """If the reachable members have changed, decide again which tasks this node runs, and take over from lost nodes."""
         reach, table = self._reach(), self._table
         if table is None or not self._replica.standalone or reach == table.reach:
             return
@@ -199,7 +217,7 @@ class Standalone:
             await self._save()
 
     def _reach(self) -> Reach | None:
-        """Return which members answer and which are lost; None if there is a leader, which decides that."""
+        """Return which members are connected and which are lost; None if there is a leader, which decides that itself."""
         replica, now = self._replica, loop_time()
         if replica.has_leader or replica.status is None:
             self._silent_since = {}
@@ -224,7 +242,7 @@ class Standalone:
         self._replica.notify_local(applied)
 
     async def _copy_state(self) -> ClusterState:
-        """Copy the replicated state, with the tasks of a merge that is not finished."""
+        """Return a copy of the replicated state, plus the tasks from a previous cluster that have not been imported yet."""
         assert self._local_node.membership is not None
         taken = snapshot.take(self._replica.committed)
         pending = await self._data_folder.pending_import(self._local_node.membership.cluster_id)
@@ -232,7 +250,7 @@ class Standalone:
         def build() -> ClusterState:
             state = snapshot.restore(snapshot.parts(taken))
             if pending is not None:
-                # After a merge, one member imports the state for all. This one has more than the others.
+                # This node still has to import its previous cluster's tasks. Add them to the copy, so that it can work on them.
                 state.successor = None
                 older = merge_rules.export_commands(log_codec.decode_snapshot(pending.chunks), pending.source)
                 apply(state, Proposal(id="import", at=0, node="", commands=tuple(older)))
@@ -244,17 +262,22 @@ class Standalone:
     # -- with a leader --------------------------------------------------------------------------------------------
 
     def _may_hand_over(self, led_for: float) -> bool:
+        """Return whether the node has caught up, and the leader knows that it is back.
+
+        `led_for` is the seconds since a leader has appeared.
+        """
         replica = self._replica
         if not (replica.status and replica.status.ready and replica.import_done and replica.knows_time.is_set()):
             return False
         me = replica.committed.members.get(replica.node_id)
-        return not self.changes or (me is not None and not me.lost_since) or led_for > RETURN_S
+        return not self._changes or (me is not None and not me.lost_since) or led_for > RETURN_S
 
     async def _hand_over(self) -> None:
+        """Propose all local changes to the cluster, and leave standalone mode."""
         async with self._lock:
-            count = len(self.changes)
+            count = len(self._changes)
             await self._replica.catch_up()
-            while batch := dict(islice(self.changes.items(), TASKS_PER_STEP)):
+            while batch := dict(islice(self._changes.items(), TASKS_PER_STEP)):
                 await self._hand_over_batch(batch)
             await self._save()
             self._table = None
@@ -264,20 +287,25 @@ class Standalone:
     async def _hand_over_batch(self, batch: dict[str, LocalChange]) -> None:
         replica = self._replica
         merged = await self._merge_groups(batch)
-        commands = list(map(_fitting, hand_over_commands(batch.values(), replica.committed, replica.node_id, merged)))
+        commands = list(
+            map(_fit_into_log_entry, hand_over_commands(batch.values(), replica.committed, replica.node_id, merged))
+        )
         outcomes = await replica.propose_to_cluster(commands) if commands else []
         for command, outcome in zip(commands, outcomes, strict=True):
             if outcome is not None and outcome.code == "moved":
-                raise Unavailable(outcome.detail)  # the merge takes the changes along
+                raise Unavailable(outcome.detail)  # The cluster is merging, and `move_to` takes the changes along.
             if outcome is not None and outcome.code == "conflict" and isinstance(command, ImportTask):
-                del batch[command.imported.id]
+                del batch[command.imported.id]  # The task has changed again, so its change stays for the next batch.
         for task_id in batch:
-            del self.changes[task_id]
+            del self._changes[task_id]
         self._unsaved |= dict.fromkeys(batch)
         await self._save()
 
     async def _merge_groups(self, batch: dict[str, LocalChange]) -> dict[str, GroupSpec]:
-        """Return the merged listings of the groups that both sides have synced. Raises `Conflict` after a further sync."""
+        """Return the merged listings of the groups that both this node and the cluster have synced, by task id.
+
+        Raises `Conflict` if the cluster syncs one of them again meanwhile.
+        """
 
         def find_diverged() -> dict[str, tuple[GroupSpec, GroupSpec, GroupSpec]]:
             found = ((task_id, diverged_groups(change, self._replica.committed)) for task_id, change in batch.items())
@@ -287,7 +315,7 @@ class Standalone:
         for task_id, versions in diverged.items():
             try:
                 merged[task_id] = await self._merge_listings(*versions)
-            except AriaClusterError as error:  # A lost page must not keep this node out of the cluster.
+            except AriaClusterError as error:  # A missing page of a listing must not block the hand-over.
                 log.warning("listings not merged, keeping the newer one", task=task_id, reason=error.detail)
         if find_diverged() != diverged:
             raise Conflict("group.changed")
@@ -296,23 +324,25 @@ class Standalone:
     # -- disk -----------------------------------------------------------------------------------------------------
 
     async def _load(self) -> None:
+        """Read the journal of the current cluster, unless it is loaded already."""
         assert self._local_node.membership is not None
         journal = Journal(self._data_folder.local_changes_path(self._local_node.membership.cluster_id))
         if self._journal is None or self._journal.path != journal.path:
             self._journal, self._table, self._unsaved = None, None, {}
-            self.changes = await asyncio.to_thread(journal.load)
+            self._changes = await asyncio.to_thread(journal.load)
             self._journal = journal
 
     async def _save(self) -> None:
         """Write the changes that are not on disk yet. After an error, the next call tries them again."""
         assert self._journal is not None
         if self._unsaved:
-            unsaved = {task_id: self.changes.get(task_id) for task_id in self._unsaved}
+            unsaved = {task_id: self._changes.get(task_id) for task_id in self._unsaved}
             await finish_in_thread(self._journal.save, unsaved, in_slot=False)
             self._unsaved.clear()
 
 
-def _fitting(command: Command) -> Command:
+def _fit_into_log_entry(command: Command) -> Command:
+    """Return the command, with its task's long lists removed if it is an import that is too large for a log entry."""
     if isinstance(command, ImportTask) and log_codec.encoded_size(command) > MAX_ROW_BYTES:
         return replace(command, imported=merge_rules.without_history(command.imported))
     return command

@@ -27,11 +27,15 @@ from ariacluster_node.state.file_locations import (
 
 
 class Reach(NamedTuple):
-    """The other members as a node without a leader sees them. The rest has been unreachable for less than `node_timeout`."""
+    """The other members that a node without a leader can reach, and those that it considers lost.
+
+    A member that is in neither field has been unreachable for less than `node_timeout`.
+    """
 
     connected: frozenset[str]
+    """The ids of the members that this node has a connection to."""
     lost_since: Mapping[str, int]
-    """By the id of each member that has been unreachable for longer: since when, in ms since the epoch."""
+    """For each member that has been unreachable for `node_timeout`: since when, in ms since the epoch."""
 
 
 def belongs_to(task: Task, me: Member) -> bool:
@@ -45,12 +49,15 @@ def concerns(task: Task, me: Member, folders: Folders) -> bool:
 
 
 def is_kept_elsewhere(task: Task, me: Member, folders: Folders) -> bool:
-    """Return whether the task is a group that only other nodes have and want. This one would download all of it again."""
+    """Return whether the task is a group that other nodes have, and that this node neither has nor waits for.
+
+    Running such a group here would download all its files again.
+    """
     return task.listing is not None and not concerns(task, me, folders) and bool(other_holders(task, me, folders))
 
 
 def must_take_over(task: Task, me: Member, folders: Folders, reach: Reach) -> bool:
-    """Return whether this node downloads a task itself, because all nodes that have its files or run it are lost."""
+    """Return whether this node should download a task that it waits for, because all nodes that have or run it are lost."""
     if task.state in (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED) or task.assigned_to == me.id:
         return False
     if not (is_wanted_in(task, me.folder, folders) and me.may_run(task.spec.node, task.spec.tags.items())):
@@ -65,7 +72,7 @@ def _was_receiving_from_laptops(task: Task, me: Member, holders: set[str], folde
     """Return whether this always-on node was receiving an unfinished task from machines that have gone to sleep."""
     members = {member.id: member for folder in folders.values() for member in folder.members}
     copy = task.copy_in(me.folder)
-    # A copy or a move waits for the node that has the files, because the server may have others by now.
+    # A copy or a move must come from the node that has the files, because the origin may have another version by now.
     if task.state is TaskState.COMPLETED or (copy and copy.job is CopyJob.USER):
         return False
     if not holders or not all(node in members and members[node].sleeps for node in holders):
@@ -75,7 +82,7 @@ def _was_receiving_from_laptops(task: Task, me: Member, holders: set[str], folde
 
 
 def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
-    """Return whether the folder waits for the task, and a request has named it and no other."""
+    """Return whether the folder waits for the task's files, and a user's request has named this folder alone."""
     if not is_wanted_in(task, folder, folders):
         return False
     named = target_folders(task, folders)
@@ -83,7 +90,7 @@ def is_only_target(task: Task, folder: str, folders: Folders) -> bool:
         return named == [folder]
     if keeping_folders(task, folders) == [folder] or _is_requested(task, folder):
         return True
-    # A keeper that was added later is the target of that request. Keepers that `copies` has chosen are nobody's target.
+    # A keeper that a later request has added is that request's target. Keepers chosen for `copies` don't count as targets.
     new_keepers = [copy.folder for copy in task.copies if copy.job is CopyJob.DELIVERY and not copy.arrived_at]
     is_one_of_several = folder in named and len(named) > 1
     return folder in new_keepers and not is_one_of_several
@@ -103,9 +110,10 @@ def other_holders(task: Task, me: Member, folders: Folders) -> set[str]:
 
 
 def working_servers(members: Mapping[str, Member], me: Member, reach: Reach) -> list[Member]:
-    """Return the always-on nodes that share the waiting downloads, if this node is one of them.
+    """Return the always-on nodes that share the pending downloads while there is no leader; empty if this node may sleep.
 
-    There are none while another one has only just become unreachable, because it may lead the rest of the cluster.
+    The list is also empty while another always-on node is unreachable but not yet lost, because that node may lead the rest of
+    the cluster.
     """
     servers = [member for member in members.values() if not member.sleeps and member.id not in reach.lost_since]
     if me.sleeps or any(server.id != me.id and server.id not in reach.connected for server in servers):
@@ -114,7 +122,7 @@ def working_servers(members: Mapping[str, Member], me: Member, reach: Reach) -> 
 
 
 def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders) -> bool:
-    """Return whether the task waits, no node has it, and this one of the `working_servers` starts it."""
+    """Return whether this node is the one among `servers` that starts a pending task of which no other node has data."""
     if task.state is not TaskState.PENDING or task.data_node not in (None, me.id):
         return False
     able = [server for server in servers if server.may_run(task.spec.node, task.spec.tags.items())]
@@ -126,8 +134,8 @@ def is_share_of(task: Task, me: Member, servers: list[Member], folders: Folders)
 
 
 def _is_chosen(task: Task, me: Member, servers: list[Member]) -> bool:
-    """Return whether this node is the one of the servers that runs the task.
+    """Return whether this node is the one among `servers` that runs the task.
 
-    They can't agree on anything without a leader, so each computes the same choice (rendezvous hashing).
+    The nodes can't agree on anything without a leader, so each computes the same choice (rendezvous hashing).
     """
     return bool(servers) and max(servers, key=lambda server: short_hash((task.id, server.id))).id == me.id
