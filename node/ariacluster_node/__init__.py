@@ -10,13 +10,13 @@ import sys
 
 
 def _import_without(module: str, *extras: str) -> None:
-    """Import a module as if its optional dependencies weren't installed. Others can still import them later."""
+    """Import a module as if its optional dependencies `extras` weren't installed. Other modules can still import them later."""
     hidden = [name for name in extras if name not in sys.modules]
     for name in hidden:
-        sys.modules[name] = None  # type: ignore[assignment]  # makes the import fail
+        sys.modules[name] = None  # type: ignore[assignment]  # This makes importing it fail.
     importlib.import_module(module)
     for name in hidden:
         del sys.modules[name]
 
 
-_import_without("structlog", "rich", "greenlet")  # saves 6 MB
+_import_without("structlog", "rich", "greenlet")  # The node needs neither extra, and they would take 6 MB of memory.

@@ -41,21 +41,23 @@ from ariacluster_node.system.clock import Clock
 DEFAULTS = ClusterSettings()
 
 FIRST_NOTIFY_ON = f"{DEFAULTS.notify_on},node_problem"
-"""The events for the first target of notifications, which include a full disk. The default itself can't change, because it is
-a part of the stored format."""
+"""The value that `notify_on` gets when a user adds the first notification target. It adds problems such as a full disk.
+
+The default of `notify_on` itself can't change, because it is a part of the stored format.
+"""
 
 HIDDEN = "***"
 """Users see this in place of `hf_token`. A patch with this value keeps the token."""
 
 MAX_SETTINGS_BYTES = 31 * 1024
-"""The settings must fit into one log entry, also when clusters merge."""
+"""The largest encoded size of the settings. They must fit into one log entry, even in the command that merges clusters."""
 
 MAX_RPC_OPTIONS_BYTES = 16 * 1024
-"""Each new task gets a copy, and needs room for its links."""
+"""The largest size of the global options of aria2 clients. Each of their tasks gets a copy, and still needs room for links."""
 
 
 class SettingsService:
-    """The cluster settings. The settings of a single node are in its settings file."""
+    """Reads and changes the settings of the whole cluster. The settings of a single node are in its settings file instead."""
 
     def __init__(self, replica: Replica, credentials: CredentialStore, clock: Clock, hub_choice: HubChoice) -> None:
         self._hub_choice = hub_choice
@@ -68,17 +70,21 @@ class SettingsService:
         return without_secrets(settings_at(self._replica.state.settings, self._clock.now()), self._credentials)
 
     def rpc_options(self) -> dict[str, str]:
-        """Return the global options of aria2 clients, with their secrets. Not for responses."""
+        """Return the global options of aria2 clients with their secrets decrypted. Never put the result into a response."""
         return self._credentials.decrypt(TaskSpec(urls=(), options=self._replica.state.settings.rpc_options)).options
 
     async def change_rpc_options(self, change: Callable[[dict[str, str]], dict[str, str]], **others: int) -> None:
-        """Replace these options by what `change` makes of them, and set other settings in the same command."""
+        """Replace the global options of aria2 clients by the result of the function `change`, which gets the current ones.
+
+        `others` are further cluster settings that are set in the same command.
+        """
 
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
             try:
                 options = self.rpc_options()
-            except InvalidInput:  # new downloads fail until these secrets are gone
+            except InvalidInput:
+                # The secrets can't be decrypted. Drop them, because new downloads would fail as long as they are there.
                 options = {
                     name: value for name, value in current.rpc_options.items() if display_option(name, value) == value
                 }
@@ -90,7 +96,10 @@ class SettingsService:
         await self._replica.change_current(command)
 
     async def change(self, patch: SettingsPatch) -> ClusterSettings:
-        """Change the settings in the patch. Committed when this returns. Raises `InvalidInput` or `Forbidden`."""
+        """Commit the changes in the patch, and return the new settings without their secrets.
+
+        Raises `InvalidInput` or `Forbidden`.
+        """
 
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
@@ -116,6 +125,7 @@ class SettingsService:
         return self.show()
 
     def _check_hub(self, changed: ClusterSettings, patch: SettingsPatch) -> None:
+        """Raise `InvalidInput` if the patch could leak `hf_token`, or points `hf_endpoint` at this cluster's own mirror."""
         state = self._replica.state
         has_new_token = bool(patch.hf_token) and patch.hf_token != HIDDEN
         if has_new_token and not state.lock:
@@ -129,7 +139,11 @@ class SettingsService:
             raise InvalidInput("input.hub_token_for_old_server", field="hf_token")
 
     def _update(self, changed: ClusterSettings, named: Collection[str] = ()) -> UpdateSettings | None:
-        """Return the command for a change. An owner who sets one of the `named` settings to its current value adopts it."""
+        """Return the command that sets the `changed` settings; None if there is nothing to change.
+
+        `named` has the settings that the request has set explicitly. An owner who sets one of them, even to its current value,
+        is recorded as having chosen it, so that locking the cluster keeps it.
+        """
         current = self._replica.state.settings
         if len(msgspec.msgpack.encode(changed)) > MAX_SETTINGS_BYTES:
             raise InvalidInput("input.large_settings", size=MAX_SETTINGS_BYTES // 1024)
@@ -147,7 +161,7 @@ class SettingsService:
 
 
 def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> ClusterSettings:
-    """Return the settings as users see them."""
+    """Return the settings as users see them, with tokens and passwords hidden."""
     return msgspec.structs.replace(
         settings,
         notify=" ".join(redact_target(target, credentials) for target in settings.notify_targets),
@@ -157,7 +171,7 @@ def without_secrets(settings: ClusterSettings, credentials: CredentialStore) -> 
 
 
 def _with_slow_mode(settings: ClusterSettings, mode: SlowMode, now: int) -> ClusterSettings:
-    """Set slow mode until the next change of the schedule, so that one click doesn't disable the schedule for good."""
+    """Return the settings with slow mode set until the schedule's next change, so that the schedule resumes then."""
     zone = settings.time_zone
     wait = None if mode == SlowMode.AUTO else minutes_to_next_change(settings, week_minute(now, zone))
     until = minutes_later(now, zone, wait) if wait else 0
@@ -165,28 +179,33 @@ def _with_slow_mode(settings: ClusterSettings, mode: SlowMode, now: int) -> Clus
 
 
 def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: CredentialStore) -> ClusterSettings:
-    """Apply a patch. Missing fields stay as they are; null resets a field to its default."""
+    """Return the settings with a patch validated and applied. Missing fields stay, and null resets a field to its default."""
     parsers: dict[str, Callable[[Any], Any]] = {
-        "strategy": _strategy,
-        "slow_mode": _slow_mode,
-        "slow_hours": _slow_hours,
-        "data_cap": _data_cap,
-        "time_zone": _time_zone,
-        "path_aliases": _path_aliases,
+        "strategy": _parse_strategy,
+        "slow_mode": _parse_slow_mode,
+        "slow_hours": _check_slow_hours,
+        "data_cap": _check_data_cap,
+        "time_zone": _check_time_zone,
+        "path_aliases": _normalize_path_aliases,
         "hf_endpoint": lambda address: validate_hub(address, "hf_endpoint"),
-        "hf_token": lambda text: _hub_token(text, settings.hf_token, credentials),
-        "notify": lambda text: _notify(text, settings.notify_targets, credentials),
-        "notify_on": _notify_on,
-        "origin_limits": lambda limits: _merged(settings.origin_limits, limits),
+        "hf_token": lambda text: _encrypt_hub_token(text, settings.hf_token, credentials),
+        "notify": lambda text: _encrypt_notify_targets(text, settings.notify_targets, credentials),
+        "notify_on": _normalize_notify_on,
+        "origin_limits": lambda limits: _patch_origin_limits(settings.origin_limits, limits),
     }
     fields = {}
     for name in patch.__struct_fields__:
-        if (value := getattr(patch, name)) is not msgspec.UNSET:
-            if isinstance(value, str) and len(value) > MAX_TEXT_CHARS:
-                raise InvalidInput("input.long_text", n=MAX_TEXT_CHARS, field=name)
-            fields[name] = (
-                getattr(DEFAULTS, name) if value is None else parsers[name](value) if name in parsers else value
-            )
+        value = getattr(patch, name)
+        if value is msgspec.UNSET:
+            continue
+        if isinstance(value, str) and len(value) > MAX_TEXT_CHARS:
+            raise InvalidInput("input.long_text", n=MAX_TEXT_CHARS, field=name)
+        if value is None:
+            fields[name] = getattr(DEFAULTS, name)
+        elif name in parsers:
+            fields[name] = parsers[name](value)
+        else:
+            fields[name] = value
     changed = msgspec.structs.replace(settings, **fields)
     if changed.retry_delay > changed.max_retry_delay:
         raise InvalidInput(
@@ -198,7 +217,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
     return changed
 
 
-def _strategy(name: str) -> Strategy:
+def _parse_strategy(name: str) -> Strategy:
     try:
         return Strategy(name)
     except ValueError:
@@ -206,50 +225,53 @@ def _strategy(name: str) -> Strategy:
         raise InvalidInput("input.strategy", name=repr(name), valid=known, field="strategy") from None
 
 
-def _slow_mode(mode: str) -> SlowMode:
+def _parse_slow_mode(mode: str) -> SlowMode:
     try:
         return SlowMode(mode)
     except ValueError:
         raise InvalidInput("input.mode", name=repr(mode), valid=", ".join(SlowMode), field="slow_mode") from None
 
 
-def _slow_hours(text: str) -> str:
+def _check_slow_hours(text: str) -> str:
     parse_hours(text)
     return text
 
 
-def _data_cap(text: str) -> str:
+def _check_data_cap(text: str) -> str:
     parse_caps(text)
     return text
 
 
-def _path_aliases(text: str) -> str:
+def _normalize_path_aliases(text: str) -> str:
     paths = ClusterSettings(path_aliases=text).alias_paths
     for path in paths:
         names = set(path.replace("\\", "/").split("/")) - {""}
-        # With `/` as an alias, every folder would be accepted, and stay empty.
+        # `/` alone is refused. As an alias it would match every folder that a client names, and the client would find no files.
         if not (is_absolute(path) and path.isprintable() and names) or names & {".", ".."}:
             raise InvalidInput("input.path_alias", path=path, field="path_aliases")
     return ", ".join(path.rstrip("/\\") for path in paths)
 
 
-def _time_zone(name: str) -> str:
+def _check_time_zone(name: str) -> str:
     if name and find_zone(name) is None:
         raise InvalidInput("input.time_zone", text=name, field="time_zone")
     return name
 
 
-def _hub_token(text: str, known: str, credentials: CredentialStore) -> str:
+def _encrypt_hub_token(text: str, known: str, credentials: CredentialStore) -> str:
     if text == HIDDEN:
         return known
-    # A line break would add a header, and `***` in the text means that a form's old value was edited.
+    # The token goes into an HTTP header, so a line break must not pass. Nor may `***`, which is a form's edited placeholder.
     if not re.fullmatch(r"[\w.~+/=-]*", text, re.ASCII):
         raise InvalidInput("input.expected", expected="hf_…", field="hf_token")
     return text and credentials.encrypt_secret(text)
 
 
-def _notify(text: str, known: list[str], credentials: CredentialStore) -> str:
-    """Encrypt new targets, and keep those that are given as `show` returns them."""
+def _encrypt_notify_targets(text: str, known: list[str], credentials: CredentialStore) -> str:
+    """Return the value to store for the notification URLs in `text`, with each new one checked and encrypted.
+
+    A URL in the redacted form that `show` returns stands for the matching target in `known`.
+    """
     targets = {redact_target(target, credentials): target for target in known}
     for url in set(text.split()) - targets.keys():
         check_target(url)
@@ -260,14 +282,14 @@ def _notify(text: str, known: list[str], credentials: CredentialStore) -> str:
     return " ".join(chosen)
 
 
-def _notify_on(text: str) -> str:
+def _normalize_notify_on(text: str) -> str:
     return ",".join(parse_kind(name, field="notify_on") for name in text.replace(",", " ").split())
 
 
-def _merged(limits: Mapping[str, int], changes: Mapping[str, int | None]) -> dict[str, int]:
+def _patch_origin_limits(limits: Mapping[str, int], changes: Mapping[str, int | None]) -> dict[str, int]:
     merged = dict(limits)
     for origin, limit in changes.items():
-        key = _origin(origin)
+        key = _normalize_origin(origin)
         if limit is None:
             merged.pop(key, None)
         else:
@@ -277,7 +299,7 @@ def _merged(limits: Mapping[str, int], changes: Mapping[str, int | None]) -> dic
     return dict(sorted(merged.items()))
 
 
-def _origin(text: str) -> str:
+def _normalize_origin(text: str) -> str:
     """Normalize `host` or `host:port` like the links of tasks: lower case, IPv6 in brackets."""
     wrong = InvalidInput("input.server", field=f"origin_limits.{text[:100]}")
     if not text or len(text) > MAX_ORIGIN_CHARS or not text.isprintable() or set(text) & set("/@?# \\"):

@@ -1,7 +1,7 @@
 """`python -m ariacluster_node.discover SECONDS`: list the nodes on the LAN.
 
-The command line runs it when it knows no node, so that it need not import zeroconf itself. Prints one JSON object per node as
-soon as it is found: `name`, `cluster`, `cluster_id`, `url`. Announces nothing.
+The CLI runs this program when it knows no node, so that it need not import zeroconf itself. The program announces nothing. It
+prints one JSON object per node as soon as that is found, with `name`, `cluster`, `cluster_id` and `url`.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.system import logs
 
 ADDRESSES = ("::", "127.0.0.1")
-"""Nodes listen on all interfaces, or on this machine only."""
+"""The addresses on which to listen for announcements: all interfaces, and loopback for nodes that listen only there."""
 
 POLL_INTERVAL_S = 0.05
 

@@ -24,10 +24,15 @@ log = structlog.get_logger()
 
 
 class ExitCode:
-    """Exit codes for a supervisor such as systemd. 0 after SIGTERM or SIGINT."""
+    """The node's exit codes for errors, which tell a supervisor such as systemd whether to restart it.
 
-    FAILED = 1  # a port in use, a full or missing disk: starting again may help
-    INVALID_CONFIG = 2  # wrong settings or flags: starting again does not help
+    A normal stop gives 0.
+    """
+
+    FAILED = 1
+    """Starting again may help, for example after a port was in use, or a disk was full or missing."""
+    INVALID_CONFIG = 2
+    """The settings or flags are wrong, so starting again does not help."""
 
 
 app = program()
@@ -74,7 +79,7 @@ def _exit_code(error: StartFailed) -> int:
 
 
 def main() -> None:
-    """Run `ariacluster-node`. `ariacluster up` runs it, too, under its own name (`ARIACLUSTER_PROG`)."""
+    """Run the program `ariacluster-node`. `ariacluster up` runs it, too, and passes its own name in `ARIACLUSTER_PROG`."""
     try:
         app(prog_name=os.environ.get(PROGRAM_NAME_VARIABLE, "ariacluster-node"))
     except StartFailed as error:

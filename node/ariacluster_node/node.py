@@ -68,7 +68,10 @@ ANY_ADDRESS = ("0.0.0.0", "::")
 
 
 class Node:
-    """Call `start`, then `run`, and always `stop`, even if `start` failed or was cancelled."""
+    """One running node, with its folders, ports, aria2 and Raft.
+
+    Call `start`, then `run`, and always `stop`, even if `start` failed or was cancelled.
+    """
 
     def __init__(self, settings: Settings, systemd: SystemdNotifier) -> None:
         self._settings = settings
@@ -76,16 +79,16 @@ class Node:
         self._cleanup = contextlib.AsyncExitStack()
         self._clock = ClusterClock(SystemClock())
         self._failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        """Set to the reason when Raft fails."""
+        """A future that gets the reason if Raft fails, which ends the node."""
         self._cluster_key: bytes | None = None
         self._prints_events = False
         self._said_standalone = False
 
     async def start(self) -> None:
-        """Start everything that does not need a cluster. Raise `StartFailed` if this node cannot work.
+        """Start everything that does not need a cluster. Raises `StartFailed` if this node cannot work.
 
-        Whatever can fail (folders, ports, aria2) starts before anything that others see (API, announcement), so a node that
-        cannot work never shows up.
+        The parts that can fail (folders, ports, aria2) start before those that other machines see (API, mDNS announcement), so
+        a node that cannot work never shows up.
         """
         lifecycle.raise_file_limit()
         lifecycle.share_one_heap()
@@ -139,8 +142,9 @@ class Node:
         settings = self._settings
         self._storage = LocalDownloadStorage(settings.download_folder, self._node_id, settings.data_folder, self._name)
         self._cleanup.callback(self._storage.close)
+        # The ledger shares reservations with the other nodes on this machine. It is optional, and so added afterwards.
         self._storage.files.account.ledger = SharedLedger(local_nodes.runtime_folder() / "reserved")
-        # A node whose disk is full or not mounted starts anyway: it reports the problem and works once that is over.
+        # A node whose disk is full or not mounted starts anyway. It reports the problem, and downloads once that is solved.
         problem = await self._storage.problem()
         if problem and not problem.startswith(FOLDER_FULL) and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
@@ -161,7 +165,7 @@ class Node:
         self._settings = msgspec.structs.replace(self._settings, ui_port=ui_port)
 
     def _open_rpc_port(self) -> list[socket.socket]:
-        """Listen on the default port of aria2 clients, unless another program has it."""
+        """Return a socket that listens on the default port of aria2 clients, in a list; empty if that port is off or in use."""
         settings = self._settings
         if settings.rpc_port in (0, settings.port, settings.consensus_port, settings.ui_port, settings.tls_port):
             return []
@@ -187,7 +191,10 @@ class Node:
         self._settings = msgspec.structs.replace(settings, tls_port=listener.getsockname()[1])
 
     def _open_consensus_socket(self) -> None:
-        """Anyone may connect, because Raft reads no message until the peer has shown a member's certificate."""
+        """Listen on the Raft port.
+
+        Anyone may connect, because Raft reads nothing until the peer shows a member's certificate.
+        """
         self._consensus_socket = listening_sockets.listen(
             self._settings.bind, self._settings.consensus_port, "other nodes"
         )
@@ -231,7 +238,8 @@ class Node:
         self._cleanup.push_async_callback(self._peer_client.stop)
 
     async def _inspect_machine(self) -> None:
-        # A container sees the battery of its host, but not its network, and gets a new router with every restart.
+        # A laptop closes its ports in a foreign network, which it recognizes by the router. A container must not do that: it
+        # sees its host's battery, and so looks like a laptop, but gets a new virtual router with every restart.
         self._may_be_private = not (listens_on_loopback(self._api_sockets[0]) or await asyncio.to_thread(in_container))
         self._detect_kind = partial(detect_kind, SystemClock(), has_battery=await asyncio.to_thread(has_system_battery))
         self._booted_at = await asyncio.to_thread(booted_at)
@@ -294,7 +302,7 @@ class Node:
             create_machine=LocalMachine,
             current_address=find_address if settings.bind in ANY_ADDRESS else None,
             current_kind=self._detect_kind if settings.machine == "auto" else None,
-            # A separate resolver, so that these lookups leave room for those of downloads.
+            # These lookups get a separate resolver, so that they can't delay the lookups of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
             attached_networks=attached_networks if self._may_be_private else None,
             is_temporary=TEMPORARY_NODE in os.environ,
@@ -304,7 +312,8 @@ class Node:
         )
         self._wiring.replica.knows_time.clear()
         if self._saved_membership is not None:
-            # A member accepts downloads from its first moment. They wait until it has a leader or is standalone.
+            # A node that is already a member accepts downloads as soon as its API is up. Setting the fallback now, before
+            # its service runs, makes those requests wait until the node has a leader or is standalone.
             self._wiring.replica.fallback = self._wiring.standalone
             self._cluster_key = bytes.fromhex(self._saved_membership.key)
         logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
@@ -316,12 +325,11 @@ class Node:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         try:
             await self._data_folder.save_owner_token(self._wiring.services.owner_token)
-        except (
-            OSError
-        ) as error:  # a node with a full disk still starts, and the CLI has the token from the runtime folder
+        except OSError as error:
+            # A node with a full disk must still start. The CLI then reads the token from the runtime folder.
             log.warning("owner token not saved", reason=error.strerror)
         app = self._wiring.create_app(self._create_guard())
-        await self._wiring.home_networks.is_private()  # before this node talks to anybody
+        await self._wiring.home_networks.is_private()  # The node must know if the network is foreign before it answers.
         api_socket, *rpc_sockets = self._api_sockets
         api = client_limits.Listener(api_socket, peer_tls=self._peer_tls)
         server = await self._cleanup.enter_async_context(
@@ -337,7 +345,8 @@ class Node:
         api_socket, *rpc_sockets = self._api_sockets
         loopback = listens_on_loopback(api_socket)
         self._admission = Admission(settings.allow_network, loopback=loopback)
-        # Anybody on the LAN can point the node's name to loopback (DNS rebinding), so there the owner has to list it.
+        # A node on loopback accepts only host names that its owner has listed, because anybody on the LAN could point the
+        # node's own name to loopback (DNS rebinding).
         self._host_names = (
             settings.allow_host if loopback else [self._name, *self._certificate_names, *settings.allow_host]
         )
@@ -382,6 +391,7 @@ class Node:
             await lifecycle.keep_running(process.run)
 
     async def _watch_sleep(self) -> None:
+        """Give up this node's Raft vote whenever its machine is about to sleep, until cancelled."""
         local_node = self._wiring.local_node
 
         async def before_sleep() -> None:
@@ -392,7 +402,7 @@ class Node:
         await logind.watch_sleep(before_sleep, partial(local_node.set_suspending, False))
 
     async def _run_in_clusters(self) -> None:
-        """Work in one cluster after the other: clusters can merge."""
+        """Join or create a cluster and work in it. Whenever it merges into another cluster, continue in that one."""
         membership = await lifecycle.keep_running(self._wiring.bootstrap.run)
         await self._data_folder.tidy(membership.cluster_id)
         self._wiring.replica.import_done = await self._data_folder.pending_import(membership.cluster_id) is None
@@ -401,7 +411,7 @@ class Node:
             await wait_for_room(partial(self._wiring.cluster_merge.switch_to, next_membership))
 
     async def _run_in_cluster(self) -> Membership:
-        """Take part in the current cluster. Return the membership of the next one when this node has to move there."""
+        """Run Raft and the cluster's services, until this node must move to another cluster. Return the membership for that."""
         consensus = self._create_consensus()
         await wait_for_room(consensus.start)
         self._wiring.replica.attach(consensus)
@@ -418,7 +428,7 @@ class Node:
             await consensus.stop()
 
     def _create_consensus(self) -> PySyncObjConsensus:
-        if self._consensus_socket.fileno() < 0:  # closed with the consensus of the previous cluster
+        if self._consensus_socket.fileno() < 0:  # The Raft instance of the previous cluster has closed it.
             self._open_consensus_socket()
         membership = self._wiring.local_node.membership
         assert membership is not None
@@ -454,6 +464,7 @@ class Node:
         return merge.result()
 
     async def _register(self) -> None:
+        """Register this node in its cluster, import the tasks of its previous cluster, and announce that it is up."""
         await self._wiring.local_node.register()
         await self._wiring.cluster_merge.import_state()
         await self._wiring.discovered.announce()
@@ -481,7 +492,7 @@ class Node:
         self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
 
     def _print_standalone(self, _: object) -> None:
-        """Say when the node starts or stops working on its own. If it starts that way, it is ready without a leader."""
+        """Print a line when the node enters or leaves standalone mode, and the start message if that is still missing."""
         if (standalone := self._wiring.replica.standalone) != self._said_standalone:
             self._said_standalone = standalone
             self._log_started()
@@ -490,12 +501,12 @@ class Node:
 
 
 def _bound_address(listener: socket.socket) -> str:
-    """Return the IP address of the socket, with its scope. `--bind` may be a name."""
+    """Return the IP address that the socket is bound to, with its IPv6 scope. `--bind` itself may be a host name."""
     return socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
 
 
 def _neighbors(cluster: str) -> set[str]:
-    """Return the API and Raft addresses of the cluster's nodes that run on this machine. Blocking."""
+    """Return the API and Raft addresses of the cluster's nodes that run on this machine. This reads files, and so blocks."""
     found = set()
     for node in local_nodes.running():
         with contextlib.suppress(msgspec.ValidationError):

@@ -32,13 +32,13 @@ Options:
 """
 
 READY_TIMEOUT_S = 30.0
-"""Finding the cluster and electing a leader take a few seconds. So does giving up on a leader and working alone."""
+"""Seconds to wait until a new node accepts downloads. It needs a few to join a cluster, or to start working alone."""
 
 POLL_INTERVAL_S = 0.05
 
 
 class Failed(Exception):
-    """Nothing more can be downloaded. The text says why."""
+    """An error that ends the program with this exit code. Its text tells the user why."""
 
     def __init__(self, text: str, exit_code: int) -> None:
         super().__init__(text)
@@ -48,7 +48,9 @@ class Failed(Exception):
 def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the arguments for the node, and those for `ariacluster add`. An option that both have goes to the node."""
     options = LazyCommand("up", module="up_doctor").command.params
-    is_flag = {name: getattr(one, "is_flag", False) for one in options for name in (*one.opts, *one.secondary_opts)}
+    is_flag = {
+        name: getattr(option, "is_flag", False) for option in options for name in (*option.opts, *option.secondary_opts)
+    }
     for_node: list[str] = []
     for_add: list[str] = []
     remaining = iter(arguments)
@@ -79,8 +81,10 @@ async def download_once(for_node: Sequence[str], for_add: Sequence[str], output:
 
 
 async def wait_until_ready(node: RunningNode) -> str:
-    """Return the id of the node once it takes downloads: it is a member with a leader, or works on its own. Raise `Failed`
-    after `READY_TIMEOUT_S`."""
+    """Wait until the node accepts downloads, and return its id.
+
+    It must be a member that has a leader or works standalone. Raises `Failed` after `READY_TIMEOUT_S`.
+    """
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url, as_owner=True) as client:
             while True:
@@ -97,7 +101,7 @@ async def wait_until_ready(node: RunningNode) -> str:
 
 
 async def _add_command(node: RunningNode, for_add: Sequence[str]) -> list[str]:
-    node_id = await wait_until_ready(node)  # two machines may have the same name
+    node_id = await wait_until_ready(node)  # The id is used, because two machines may have the same name.
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
     return own_command("--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add)
 
@@ -107,7 +111,7 @@ def _replace_process(command: list[str]) -> NoReturn:
 
 
 async def _until_signal(for_node: Sequence[str], for_add: Sequence[str], output: Output) -> int:
-    """Run `download_once`. Only the first signal counts, so that a second Ctrl-C doesn't leave the node behind."""
+    """Run `download_once`, and cancel it on a signal. Further signals are ignored, so that the node is always stopped."""
     work = asyncio.create_task(download_once(for_node, for_add, output))
     exit_codes: list[int] = []
 
@@ -125,6 +129,7 @@ async def _until_signal(for_node: Sequence[str], for_add: Sequence[str], output:
 
 
 def main(arguments: Sequence[str]) -> int:
+    """Start a node, or download the links among the arguments, and return the exit code. This may replace the process."""
     if {"-h", "--help"} & set(arguments):
         sys.stdout.write(HELP)
         return ExitCode.DONE

@@ -16,19 +16,19 @@ from ariacluster_node.state.history import Entry
 from ariacluster_node.system.logs import printable
 
 HIDDEN = frozenset({Kind.TASK_ASSIGNED, Kind.TASK_EDITED, Kind.LEADER_ELECTED})
-"""Events that nobody has to know about."""
+"""The kinds of events that are too unimportant to print in the terminal."""
 
 LOGGED = frozenset({Kind.NODE_PROBLEM, Kind.NODE_ARIA2_CRASHED, Kind.MAJORITY_LOST})
-"""Events that the affected node has already shown."""
+"""The kinds of events that the affected node doesn't print, because it has already shown a warning for them."""
 
 
 def is_used(settings: Settings) -> bool:
-    """Return whether somebody reads the messages. The structured log is for programs, and for anyone who asks for it."""
+    """Return whether the node prints these messages instead of its structured log: on a terminal, with default log settings."""
     return settings.log_format == "auto" and settings.log_level == "info" and sys.stderr.isatty()
 
 
 def start_message(member: Member, cluster: str, downloads: Path, *, locked: bool, on_loopback: bool) -> str:
-    """Return what to open and where the files are."""
+    """Return the text that says that the node is ready, with its URLs, its download folder, and who can use it."""
     web_app = f"  Web app    {member.ui_url}\n" if member.ui_port else ""
     if locked:
         access = "The cluster is locked."
@@ -47,7 +47,7 @@ def start_message(member: Member, cluster: str, downloads: Path, *, locked: bool
 
 
 def print_events(entries: Sequence[Entry], node_id: str) -> None:
-    """Print new events of the cluster, but those of downloads only if they belong to this node."""
+    """Print new events of the cluster, except those about downloads that run on other nodes."""
     for entry in entries:
         if entry.kind in HIDDEN or (entry.task and entry.node not in ("", node_id)):
             continue
@@ -57,7 +57,7 @@ def print_events(entries: Sequence[Entry], node_id: str) -> None:
 
 
 def print_now(text: str) -> None:
-    """Print something that is not in the history, in the form of an event."""
+    """Print a line with the current time, like an event, for something that is not in the history."""
     write(f"{datetime.now().astimezone():%H:%M:%S}  {text}\n")
 
 

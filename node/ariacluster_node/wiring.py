@@ -126,11 +126,15 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
 Service = Callable[[], Coroutine[Any, Any, None]]
+"""A background service: a function that runs until it is cancelled."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Adapters:
-    """The node's access to the outside. The consensus is not here: each cluster has its own, see `Replica.attach`."""
+    """The objects through which a node uses the clock, the network, aria2 and its disks. Tests replace them with fakes.
+
+    Raft is not among them, because a node gets a new instance with each cluster; see `Replica.attach`.
+    """
 
     clock: ClusterClock
     downloader: Downloader
@@ -146,26 +150,33 @@ class Adapters:
     small_files: SmallFileClients
     notification_sender: NotificationSender
     cluster_key: Callable[[], bytes | None]
-    """Returns None until the node has joined a cluster."""
+    """A function that returns the cluster's secret key, or None until the node has joined a cluster."""
     create_machine: Callable[[Path], Machine]
-    """Takes the folder whose disk to measure. A machine measures CPU use between its calls, so each user needs its own."""
+    """A factory for the object that measures CPU, memory and the disk of the given folder.
+
+    That object measures CPU use between its calls, so each service needs its own.
+    """
     current_address: Callable[[], Awaitable[str]] | None
-    """None if the node listens on one fixed address."""
+    """A function that returns this machine's current IP address; None if the node listens on one fixed address."""
     current_kind: Callable[[], MachineKind] | None = None
-    """None if the user has set the kind of this machine."""
+    """A function that detects whether this machine is a server, desktop or laptop; None if the user has set that."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
-    """See `LocalhostLinks`."""
+    """A function that resolves a host name, to detect links that lead to this machine; None if downloads use a proxy."""
     attached_networks: Callable[[], list[AttachedNetwork]] | None = None
-    """See `HomeNetworks`."""
+    """A function that lists the networks that this machine is on; None if the node need not detect a foreign network."""
     is_temporary: bool = False
-    """See `NodeInfo.temporary`."""
+    """Whether the node was started only for a few downloads, and stops after them."""
     network: OriginNetwork = field(default_factory=lambda: OriginNetwork(Resolver().addresses))
     balancer: UplinkBalancer = field(default_factory=UplinkBalancer)
-    """The downloader must use the same `network` and `balancer`."""
+    """The object that spreads connections over relays. The `downloader` must use this same balancer, and the same `network`."""
 
 
 class Wiring:
-    """All services of the node `me`. `membership` and `permissions` are those that an earlier run has saved."""
+    """Creates all services of the node `me`, and connects them.
+
+    `membership` and `permissions` are those that an earlier run has saved. Where two services need each other, the first one
+    gets a lambda that looks the second up when it is called.
+    """
 
     def __init__(
         self,
@@ -243,7 +254,7 @@ class Wiring:
         return app
 
     def create_worker(self) -> Worker:
-        """Return a worker that knows nothing about aria2 and the staging folders yet."""
+        """Return a new worker, which has not looked at aria2 and the staging folders yet."""
         replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
         local_servers, now = self.localhost_links.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
@@ -366,6 +377,7 @@ class Wiring:
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
+        # The balancer is created with aria2, before the replica exists, so it gets the relays only now.
         adapters.balancer.relays = RelayClient(replica, self.node_status, adapters.peer_client, clock)
         self.relay_server = RelayServer(
             replica, self.node_status, adapters.network, self.credentials, self.usage, clock, self.me
@@ -374,6 +386,7 @@ class Wiring:
         self.copy_leader_loop = CopyLeaderLoop(replica, self.node_status, clock)
         self.bandwidth = Bandwidth()
         self.listings = Listings(self.documents)
+        # The download folder is opened before the replica exists, so it gets access to this setting only now.
         adapters.stored_files.account.min_free = lambda: replica.state.settings.min_free
         self.hf_cache_reconciler = HfCacheReconciler(
             settings, replica, adapters.stored_files, self.listings, self.hub_choice.default_hub
