@@ -1,7 +1,7 @@
 """Create invitations: codes with which one new node can join a locked cluster.
 
 The new node proves that it knows the code (`join_proofs.py`), a member checks the proof (`join_requests.py`), and the command
-`Admit` uses the invitation up (`state/cluster_commands.py`).
+`Admit` uses the invitation up (`state/handlers/member_handlers.py`).
 """
 
 import secrets
