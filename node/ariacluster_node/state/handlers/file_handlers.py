@@ -300,7 +300,7 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
         canceled = without_jobs(task, at)
     elif task.listing and task.state is TaskState.DELIVERING:
         folders = folders_of(state.members)
-        copies = (_without_job(copy) if _is_added(task, copy, folders) else copy for copy in task.copies)
+        copies = (_without_job(copy) if _is_later_request(task, copy, folders) else copy for copy in task.copies)
         canceled = _after_delivery(state, _with_copies(task, copies, at), at)
     else:
         return False
@@ -309,7 +309,7 @@ def cancel_copies(state: ClusterState, task: Task, at: int) -> bool:
     return canceled != task
 
 
-def _is_added(group: Task, copy: Copy, folders: Folders) -> bool:
+def _is_later_request(group: Task, copy: Copy, folders: Folders) -> bool:
     """Return whether a folder waits for the group because of a later request: a copy, a move, or the same link added again."""
     if copy.job is CopyJob.USER:
         return True
