@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 import structlog
 
+from ariacluster.timing import Backoff
 from ariacluster_node.system.child_environment import child_environment
 from ariacluster_node.system.concurrency import finish
 
@@ -19,31 +20,36 @@ log = structlog.get_logger()
 PACKAGE = "ariacluster_ui"
 
 SOCKET_PLACES = ("/tmp", "/dev/shm")
-"""Where the folder of the socket is made; the second is for a full disk. A socket's path has at most 108 bytes, so neither the
-data folder nor TMPDIR would do."""
+"""The folders in which the web app's socket gets a private subfolder; the second is used if the first is full.
+
+A socket's path has at most 108 bytes, so neither the data folder nor TMPDIR would do.
+"""
 
 READY = "ready"
-"""The web app writes this line when it takes requests."""
+"""The line that the web app writes to its standard error once it takes requests."""
 
 LOGGED_LINES = 5
-"""Number of its last lines to log when it fails."""
+"""The number of the web app's last output lines that are logged when it fails."""
 
 MAX_LINE_BYTES = 8192
 
 
 class Timings(msgspec.Struct, frozen=True, kw_only=True):
-    """The pause after a failure doubles from `first_delay_s`, and starts there again after a run of `stable_run_s`."""
+    """The delays and timeouts for the web app's process, in seconds."""
 
     first_delay_s: float = 1.0
+    """The pause before a restart after the first failure. It doubles with each further one, up to `max_delay_s`."""
     max_delay_s: float = 60.0
     stable_run_s: float = 60.0
+    """The run time after which earlier failures are forgotten."""
     exit_timeout_s: float = 5.0
+    """The time that the process gets to exit before it is killed."""
     idle_timeout_s: float = 60.0
-    """The web app is stopped after this time without a request. An open tab has one all the time, its WebSocket."""
+    """The time without a request after which the web app is stopped. An open tab always has one, its WebSocket."""
 
 
 class WebAppProcess:
-    """Starts `command` for the first request, and stops it after the last one.
+    """Starts the web app with `command` for the first request, and stops it when it is idle.
 
     The process gets `token` as a line on its standard input, because other users can read a command line.
     """
@@ -82,8 +88,8 @@ class WebAppProcess:
             self._used_at = self._loop.time()
 
     async def run(self) -> None:
-        """Run until cancelled, and leave no process behind."""
-        pause = self._timings.first_delay_s
+        """Start the web app whenever a request wants it, until cancelled. No process is left behind."""
+        backoff = Backoff(self._timings.first_delay_s, self._timings.max_delay_s)
         while True:
             if self._socket.done():
                 self._socket = self._loop.create_future()
@@ -96,24 +102,28 @@ class WebAppProcess:
                 code = None
                 last_lines.append(error.strerror or str(error))
             if self._loop.time() - since >= self._timings.stable_run_s:
-                pause = self._timings.first_delay_s
+                backoff.reset()
             if code == 0:
                 log.info("web app stopped until the next visitor")
                 continue
             self._set_socket(None)
+            pause = backoff.next_delay()
             log.warning("web app exited", code=code, output=" ".join(last_lines), next_try_in=pause)
             await asyncio.sleep(pause)
             self._is_wanted.clear()
-            pause = min(self._timings.max_delay_s, pause * 2)
 
     def _set_socket(self, path: str | None) -> None:
-        """Answer the requests that wait, and those that come later."""
+        """Give waiting and later requests the path of the socket, or None if the web app has failed."""
         if self._socket.done():
             self._socket = self._loop.create_future()
         self._socket.set_result(path)
 
     async def _run_process(self, last_lines: deque[str]) -> int | None:
-        """Return the exit code, or 0 if the process was stopped because nobody used it."""
+        """Run the web app once, and collect the end of its output in `last_lines`.
+
+        Return 0 if it was stopped because nobody used it. Any other result is a failure: its exit code, or None if it has
+        exited with 0 by itself or its socket was deleted.
+        """
         async with _private_folder() as folder:
             path = f"{folder}/socket"
             process = await asyncio.create_subprocess_exec(
@@ -150,6 +160,7 @@ class WebAppProcess:
         return self._socket.done() and is_unused
 
     async def _follow_output(self, process: asyncio.subprocess.Process, path: str, last_lines: deque[str]) -> None:
+        """Log the web app's output, and let requests through once it has written `READY`."""
         assert process.stderr is not None
         async for line in _lines(process.stderr):
             if line == READY:
@@ -195,7 +206,7 @@ async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
 
 
 def command(*, url: str, storage: str, names: Sequence[str] = (), loopback: bool = False) -> list[str]:
-    """Return the command line of the web app. `names` and `loopback`: see `KnownHosts`."""
+    """Return the command line of the web app. `names` and `loopback` decide which hosts it accepts, as for `KnownHosts`."""
     return [
         # -P: don't import modules from the current folder.
         *(sys.executable, "-P", "-m", f"{PACKAGE}.main"),
