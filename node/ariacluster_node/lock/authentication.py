@@ -17,21 +17,28 @@ from ariacluster_node.system.clock import Clock
 SESSION_LIFETIME_S = 30 * DAY_S
 
 LINK_LIFETIME_S = 5 * 60
-"""Enough to copy the link from a terminal to another machine."""
+"""How long a one-time login link works: enough to copy it from a terminal to another machine."""
 
 PROOF_LIFETIME_S = 60 * 60
-"""Short, because without HTTPS others on the network can read the proof that a browser sends."""
+"""How long a browser's proof of ownership is valid. It is short, because without HTTPS others on the network can read it."""
 
 
 class Principal(NamedTuple):
-    """The sender of a request. `scope`: None for a stranger. `credential`: see `access.accepts`. `token_name`: for the
-    history. `has_proof`: see `Authenticator.log_in_with_link`; unlike the owner's, these requests end with the lock."""
+    """The sender of a request, with the rights that its credential gives it."""
 
     scope: Scope | None
+    """The sender's rights; None for a stranger, who has no valid credential for a locked cluster."""
     credential: bytes | None = None
+    """The value by which a later lock can check this sender again; see `peers.access.accepts`."""
     is_owner: bool = False
+    """Whether the sender has this node's owner token, which only the node's user on its machine can read."""
     token_name: str = ""
+    """The name of the sender's token, which the history shows; empty without one."""
     has_proof: bool = False
+    """Whether the sender is a browser that has proved ownership with a one-time link (`Authenticator.log_in_with_link`).
+
+    Unlike the owner's requests, its requests end when the cluster is locked.
+    """
 
     def require(self, scope: Scope) -> None:
         """Raise `Unauthorized` for a stranger, and `Forbidden` if the sender's scope is too small."""
@@ -41,46 +48,63 @@ class Principal(NamedTuple):
             raise Forbidden("auth.admin_needed")
 
     def require_owner(self) -> None:
-        """Raise `Forbidden` unless the sender has this node's owner token, or the proof of it."""
+        """Raise `Forbidden` unless the sender has this node's owner token, or a browser's proof of ownership."""
         if not (self.is_owner or self.has_proof):
             raise Forbidden("auth.owner_needed")
 
     @property
     def is_trusted(self) -> bool:
-        """Whether the sender has shown that it may administer the cluster: it is an owner of this node, or has the password or
-        an `admin` token. Everybody has the scope `admin` in an open cluster, and any machine can become its member."""
+        """Whether the sender has proved that it is an owner of this node, or that it has the password or an `admin` token.
+
+        The scope `admin` is not enough, because everybody has it in an open cluster. Neither is a member's certificate, because
+        any machine can join an open cluster.
+        """
         if self is MEMBER or self.scope != "admin":
             return False
         return self.has_proof or self.credential != ANONYMOUS
 
     def require_trust(self) -> None:
-        """Raise `Forbidden` unless the sender `is_trusted`. It guards actions whose effect would outlast a lock."""
+        """Raise `Forbidden` unless the sender `is_trusted`.
+
+        Call this before an action whose effect would outlast a later lock.
+        """
         if not self.is_trusted:
             raise Forbidden("auth.owner_needed")
 
 
 STRANGER = Principal(None, ANONYMOUS)
+"""A sender without a valid credential for a locked cluster."""
+
 MEMBER = Principal("admin")
+"""Another node of the cluster, known by its TLS certificate."""
+
 OWNER = Principal("admin", is_owner=True)
+"""A sender with this node's owner token."""
 
 
 class Secret(NamedTuple):
+    """A random secret from `ExpiringSecrets`, with its expiry."""
+
     text: str
     expires_at: int
-    """In ms since the epoch."""
+    """When the secret becomes invalid, in ms since the epoch."""
 
 
 class ExpiringSecrets:
-    """Random secrets that are valid for `lifetime_s`. They are kept in memory, so they need no cluster, hold only at this node,
-    and end when it restarts. Only an owner can add one."""
+    """A set of random secrets that are each valid for `lifetime_s`, such as the codes of one-time login links.
+
+    They are kept in memory, so they need no cluster, hold only at this node, and end when it restarts. Only an owner can add
+    one.
+    """
 
     def __init__(self, clock: Clock, lifetime_s: int) -> None:
         self._clock = clock
         self._lifetime_ms = lifetime_s * 1000
         self._expiries: dict[bytes, int] = {}
-        """By the digest of the secret, so that the time of a lookup tells nothing about it."""
+        """The expiry of each secret. The key is the secret's digest, so that the time of a lookup tells nothing about it."""
 
     def create(self) -> Secret:
+        """Add and return a new secret, and forget the expired ones."""
         now = self._clock.now()
         self._expiries = {digest: expiry for digest, expiry in self._expiries.items() if now < expiry}
         secret = Secret(secrets.token_hex(16), now + self._lifetime_ms)
@@ -88,13 +112,15 @@ class ExpiringSecrets:
         return secret
 
     def is_valid(self, text: str) -> bool:
+        """Return whether the text is one of the secrets and has not expired."""
         return self._clock.now() < self._expiries.get(digest_of(text), 0)
 
     def use_up(self, text: str) -> bool:
-        """Return whether the secret was valid until now."""
+        """Remove the secret, so that it works only once, and return whether it was valid."""
         return self._clock.now() < self._expiries.pop(digest_of(text), 0)
 
     def clear(self) -> None:
+        """Make all secrets invalid."""
         self._expiries.clear()
 
 
@@ -112,9 +138,11 @@ class Authenticator:
 
     @property
     def lock(self) -> Lock | None:
+        """The lock that this node enforces; None if it serves an open cluster."""
         return self._local_node.lock
 
     def is_owner_token(self, secret: str) -> bool:
+        """Return whether the secret is this node's owner token. The comparison takes constant time."""
         return hmac.compare_digest(digest_of(secret), self._owner_digest)
 
     def identify(self, secret: str) -> Principal:
@@ -138,7 +166,7 @@ class Authenticator:
         return sender.scope is not None and sender.credential != ANONYMOUS
 
     def check_again(self) -> None:
-        """Raise `Unauthorized` if the current request's credential has ended while it waited."""
+        """Raise `Unauthorized` if the current request's credential was revoked or replaced while the request waited."""
         if not accepts(self.lock, CREDENTIAL.get()):
             raise Unauthorized("auth.token_needed")
 
@@ -153,8 +181,11 @@ class Authenticator:
         return self._link_codes.create()
 
     def log_in_with_link(self, code: str) -> SessionResource:
-        """Use up a link, or raise `Unauthorized`. If the cluster has a password, the result is a login like any other. If not,
-        it is a proof of ownership, which can lock the cluster and is invalid afterwards."""
+        """Exchange the code of a one-time link for a session. Raises `Unauthorized` if the code is not valid.
+
+        If the cluster has a password, the result is a login like any other. If not, it is a proof of ownership, with which the
+        browser can lock the cluster and which is invalid afterwards.
+        """
         if not self._link_codes.use_up(code):
             raise Unauthorized("auth.link_invalid")
         if self.lock and self.lock.password_hash:
@@ -170,6 +201,7 @@ class Authenticator:
             self._proofs.clear()
 
     def _is_session(self, secret: str, lock: Lock) -> bool:
+        """Return whether the secret is an unexpired session that `create_session` has signed for this lock and password."""
         content, _, signature = secret.rpartition(".")
         is_signed = secret.isascii() and hmac.compare_digest(signature, _sign(content, lock))
         # A lock without a password only stands in for the real one during a merge, and its key is no secret.
@@ -177,7 +209,7 @@ class Authenticator:
 
 
 def digest_of(token: str) -> bytes:
-    """Return a token as it is stored. It has 256 random bits, so it needs neither a salt nor a slow hash."""
+    """Return the SHA-256 under which a token is stored. A token has 256 random bits, so it needs no salt and no slow hash."""
     return hashlib.sha256(token.encode(errors="replace")).digest()
 
 
@@ -186,4 +218,5 @@ def _without_tokens(lock: Lock | None) -> Lock | None:
 
 
 def _sign(content: str, lock: Lock) -> str:
+    """Return the signature of a session. It covers the password's digest, so a new password ends all sessions."""
     return hmac.digest(lock.signing_key, b"session" + lock.login_digest + content.encode(), "sha256").hex()

@@ -1,7 +1,7 @@
 """Slow down the guessing of a secret: the cluster's password, or that of `--rpc-secret`.
 
-A machine can take any number of addresses, so only an address that has sent the right secret is a client of its own. All others
-count as one client.
+A machine can take any number of addresses, so wrong guesses are counted per address only for addresses that have sent the right
+secret before. All other addresses share one count.
 """
 
 import asyncio
@@ -20,31 +20,34 @@ from ariacluster_node.system.clock import Clock
 log = structlog.get_logger()
 
 FREE_GUESSES = 3
-"""After this many wrong guesses, a client waits for one second, and twice as long after each further one."""
+"""The wrong guesses after which a client has to wait: for one second, and twice as long after each further one."""
 
 MAX_DELAY_S = 300
 
 FORGET_AFTER_S = 3_600
-"""Time without a wrong guess after which a client starts afresh. Waiting for it gains a guesser nothing."""
+"""The time without a wrong guess after which a client's count starts over. Waiting that long gains a guesser nothing."""
 
 MAX_KNOWN_ADDRESSES = 1_000
 
 _STRANGERS = "strangers"
-"""The client for all addresses that have never sent the right secret."""
+"""The key of the shared count for all addresses that have never sent the right secret."""
 
 _FORMER_USERS = "former users"
-"""The client for all addresses that have sent only an earlier secret. The new one may be meant to keep them out."""
+"""The key of the shared count for addresses that knew only an earlier secret. The new one may be meant to keep them out."""
 
 
 @dataclass
 class _Client:
-    """The wrong guesses of one client. A right one doesn't reset them, because a guesser may share the client."""
+    """The wrong guesses of one address or shared group of addresses.
+
+    A right guess doesn't reset them, because a guesser may share the count with an honest user.
+    """
 
     failures: int = 0
     failed_at: float = -math.inf
-    """Monotonic time of the last one, in seconds."""
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Guesses are checked one by one, so that sending many at once doesn't help."""
+    """The monotonic time of the last wrong guess, in seconds."""
+    checking: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while a guess is checked. Guesses are checked one by one, so that sending many at once doesn't help."""
 
     def seconds_to_wait(self, now: float) -> int:
         if self.failures < FREE_GUESSES:
@@ -58,21 +61,28 @@ class _Client:
 
 
 class GuessLimit:
-    """The limit for one secret on this node. `name` is part of the name of the file with the known addresses."""
+    """Delays the guesses at one secret on this node after wrong ones.
+
+    `name` identifies the secret in the name of the file that stores the addresses that have sent it.
+    """
 
     def __init__(self, name: str, data_folder: DataFolder, clock: Clock) -> None:
         self._name = name
         self._data_folder = data_folder
         self._clock = clock
         self._version = ""
+        """A short hash of the current secret, by which a change of the secret is noticed."""
         self._clients: defaultdict[str, _Client] = defaultdict(_Client)
         self._known: dict[str, str] | None = None
-        """The version of the secret that each address has sent, the oldest address first. None until it is read."""
+        """The `_version` of the secret that each address has sent, the oldest address first. None until the file is read."""
         self._file_lock = asyncio.Lock()
 
     async def check(self, address: str, secret: str, is_right: Callable[[], Awaitable[bool]]) -> bool:
-        """Return the result of `is_right`, which checks a guess from this IP address. Raises `TooManyGuesses` without
-        calling it if the client has to wait. `secret`: the current one or its hash; a new one ends all delays."""
+        """Check one guess from this IP address with `is_right`, and return the result.
+
+        Raises `TooManyGuesses` without calling `is_right` if the client has to wait. `secret` is the current secret or its
+        hash; a new one ends all delays.
+        """
         address = address.removeprefix("::ffff:")
         version = hashlib.sha256(secret.encode()).hexdigest()[:8]
         if version != self._version:
@@ -82,7 +92,7 @@ class GuessLimit:
         is_known = known.get(address) == version
         shared = _FORMER_USERS if address in known else _STRANGERS
         client = self._clients[address if is_known else shared]
-        async with client.turn:
+        async with client.checking:
             if seconds := client.seconds_to_wait(self._clock.monotonic()):
                 raise TooManyGuesses("auth.many_guesses" if is_known else "auth.many_new_guesses", n=seconds)
             is_accepted = False
@@ -103,6 +113,7 @@ class GuessLimit:
         return self._known
 
     async def _remember(self, known: dict[str, str], address: str, version: str) -> None:
+        """Record on disk that this address has sent the right secret, so that it gets a count of its own."""
         known.pop(address, None)
         known[address] = version
         if len(known) > MAX_KNOWN_ADDRESSES:

@@ -49,14 +49,15 @@ from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
 log = structlog.get_logger()
 
 MAX_TOKENS = 100
-"""The lock must fit into one log entry."""
+"""The most tokens of a cluster. The lock with all its tokens must fit into one log entry."""
 
 CONFIRM_TIMEOUT_S = 6.0
-"""Time for which an online member is asked to confirm a change. One that has just gone away is offline by then."""
+"""How long an online member is asked to confirm a change. A member that has just gone away counts as offline by then."""
 
 RETRY_DELAY_S = 0.2
 
 IDLE_INTERVAL_S = 3600.0
+"""The longest sleep of `keep_locked` in a locked cluster. A change of the lock wakes it earlier."""
 
 MAX_TOKEN_NAME_CHARS = 32
 
@@ -64,8 +65,11 @@ _TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS -
 
 
 class LockService:
-    """Changes need an up-to-date state, and return once every online member enforces them. They raise `UnknownOutcome` if
-    one doesn't confirm that, and `Conflict` if they need a lock and the cluster is open."""
+    """Locks and unlocks the cluster, checks logins, and changes the password and the tokens.
+
+    A change needs an up-to-date state, and returns once every online member enforces it. It raises `UnknownOutcome` if a member
+    doesn't confirm that, and `Conflict` if it needs a lock and the cluster is open.
+    """
 
     def __init__(
         self,
@@ -87,14 +91,14 @@ class LockService:
         self._clock = clock
         self._guess_limit = guess_limit
         self._hashing = asyncio.Lock()
-        """Passwords are checked one at a time, because each check takes much memory."""
+        """Held while a password is checked. Only one check runs at a time, because each takes much memory."""
         self._access_changed = WakeEvent()
         local_node.watch_access(self._access_changed)
         self._changing = asyncio.Lock()
-        """Changes take turns, because only one of several concurrent ones would succeed."""
+        """Held while the lock is changed, because only one of several concurrent changes would succeed."""
 
     def plan(self) -> LockPlanResource:
-        """Return the things that the owner has to check before `lock`."""
+        """Return the members, settings and downloads that the owner has to check before locking the cluster."""
         state = self._replica.committed
         shown = (state.access_version, sorted(state.members), review_hash(state))
         public = without_secrets(state.settings, self._credentials)
@@ -120,8 +124,10 @@ class LockService:
         )
 
     async def lock(self, password: str, confirm: str) -> AccessChangeResource:
-        """Set a new lock, which ends all logins, tokens and share links, and carry out the `plan`. Raises `Conflict` if
-        that has changed."""
+        """Lock the cluster with this password, and reset the settings and pause the downloads that `plan` lists.
+
+        The new lock ends all logins, tokens and share links. Raises `Conflict` if `confirm` is not that of the current plan.
+        """
         check_new_password(password)
         lock = await finish_in_thread(create_lock, password)
         if confirm != self.plan().confirm:
@@ -146,6 +152,7 @@ class LockService:
             local_node.own_lock = create_lock(None)  # Its logins must not come back if the cluster is ever open again.
 
     async def _lock_unasked(self, lock: Lock) -> None:
+        """Lock an open cluster without a user's confirmation, and log a warning. Do nothing if this node can't write yet."""
         if not (self._replica.has_leader and self._local_node.has_registered):
             return
         await self._replica.sync_for_write()
@@ -161,15 +168,22 @@ class LockService:
         )
 
     async def unlock(self) -> AccessChangeResource:
+        """Remove the lock with its password and tokens, so that the cluster is open again."""
         await self._change(lambda _: None)
         return await self._wait_for_members()
 
     async def login(self, password: str, address: str) -> SessionResource:
-        """Raises `Unauthorized` or `TooManyGuesses`. It needs no leader."""
+        """Return a session for the cluster's password. This needs no leader.
+
+        A wrong password counts against the IP `address`. Raises `Unauthorized` or `TooManyGuesses`.
+        """
         return self._authenticator.create_session(await self._verify(password, address, field="password"))
 
     async def change_password(self, password: str, old_password: str | None, address: str) -> AccessChangeResource:
-        """End all logins, but keep tokens and share links. `old_password` is checked like a login, unless it is None."""
+        """Set a new password, which ends all logins but keeps tokens and share links.
+
+        `old_password` is checked like a login, unless it is None.
+        """
         check_new_password(password)
         verified = None if old_password is None else await self._verify(old_password, address, field="old_password")
         password_hash = await finish_in_thread(hash_password, password)
@@ -185,13 +199,18 @@ class LockService:
     def tokens(self) -> list[TokenResource]:
         """Return the tokens, the oldest first."""
         lock = self._authenticator.lock
+        if lock is None:
+            return []
         return [
             TokenResource(name=token.name, scope=token.scope, created_at=to_datetime(token.created_at))
-            for token in (lock.tokens if lock else ())
+            for token in lock.tokens
         ]
 
     async def create_token(self, name: str, scope: Scope) -> NewTokenResource:
-        """Raises `InvalidInput`, or `Conflict` if the name is taken or there are too many tokens."""
+        """Add a token, and return it with its secret, which is not stored.
+
+        Raises `InvalidInput` for an invalid name, and `Conflict` if the name is taken or there are too many tokens.
+        """
         if not _TOKEN_NAME.fullmatch(name):
             raise InvalidInput("auth.invalid_name", most=MAX_TOKEN_NAME_CHARS, field="name")
         secret, now = secrets.token_hex(32), self._clock.now()
@@ -209,7 +228,7 @@ class LockService:
         return NewTokenResource(name=name, scope=scope, created_at=to_datetime(now), token=secret)
 
     async def revoke_token(self, name: str) -> AccessChangeResource:
-        """Raises `NotFound`."""
+        """Remove the token with this name. Raises `NotFound` if there is none."""
 
         def remove(lock: Lock) -> Lock:
             kept = tuple(token for token in lock.tokens if token.name != name)
@@ -226,11 +245,15 @@ class LockService:
         await self._save()
 
     async def _save(self) -> None:
-        # The thread of a cancelled call would go on writing, together with that of the next one.
+        """Write the lock and the members that this node enforces to its disk."""
+        # Without the shield, the thread of a cancelled call would go on writing at the same time as that of the next call.
         await asyncio.shield(self._local_node.save_access())
 
     async def _verify(self, password: str, address: str, *, field: str) -> Lock:
-        """Return the lock that the password opens. It may have been replaced meanwhile."""
+        """Check a password, and return the lock that it opens. That lock may have been replaced during the check.
+
+        Raises `Unauthorized` for the request's `field`, or `TooManyGuesses`.
+        """
         lock = _require_lock(self._authenticator.lock)
 
         async def is_right() -> bool:
@@ -243,6 +266,8 @@ class LockService:
         return lock
 
     async def _change(self, change: Callable[[Lock], Lock | None]) -> None:
+        """Commit the result of applying `change` to the current lock; None unlocks. Raises `Conflict` in an open cluster."""
+
         def command() -> SetLock:
             state = self._replica.committed
             return SetLock(change(_require_lock(state.lock)), state.access_version)
@@ -251,6 +276,7 @@ class LockService:
             await self._replica.change_current(command)
 
     async def _wait_for_members(self) -> AccessChangeResource:
+        """Wait until all online members enforce the committed lock. Raises `UnknownOutcome` if one doesn't confirm that."""
         members = sorted(self._replica.committed.members.values(), key=lambda member: member.name)
         confirmed = await asyncio.gather(*map(self._ask_to_confirm, members))
         missing = [member for member, is_done in zip(members, confirmed, strict=True) if not is_done]
@@ -261,7 +287,10 @@ class LockService:
         )
 
     async def _ask_to_confirm(self, member: Member) -> bool:
-        """Return whether the member has confirmed. An offline one is asked once, because it may have just come back."""
+        """Ask a member until it confirms that it enforces the committed lock, and return whether it did in time.
+
+        An offline member is asked once, because it may have just come back.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(CONFIRM_TIMEOUT_S):
                 while True:

@@ -13,12 +13,7 @@ from ariacluster_node.peers.node_info import NodeInfo
 
 
 class PeerAddresses:
-    """The check before every connection to a peer. Addresses are `host:port`. Thread-safe.
-
-    `own_address` returns this node's IP address. `invited`: the addresses that its owner has given; only these may be names.
-    `neighbors` returns the addresses of the cluster's other nodes that are known to run on this machine, and may block.
-    `is_node_port` returns whether such a node has the port; it may know more of them.
-    """
+    """Decides whether this node may connect to another node's address (`host:port`). Thread-safe."""
 
     def __init__(
         self,
@@ -27,11 +22,20 @@ class PeerAddresses:
         neighbors: Callable[[], Collection[str]] = tuple,
         is_node_port: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        """Take the facts about this machine on which the decisions depend.
+
+        Args:
+            own_address: Returns this node's IP address.
+            invited: The addresses that this node's owner has given. Only these may be host names.
+            neighbors: Returns the addresses of the cluster's other nodes that are known to run on this machine. It may block.
+            is_node_port: Returns whether a node on this machine has the port. It may know more nodes than `neighbors`.
+        """
         self._is_node_port = is_node_port
         self._own_address = own_address
         self._invited = invited
         self._neighbors = neighbors
         self._heard_over_loopback: set[str] = set()
+        """The addresses of nodes that a program on this machine has named."""
 
     async def check(self, address: str) -> tuple[str, int]:
         """Return host and port to connect to. Raise `ValueError` if the address is invalid or not allowed."""
@@ -58,11 +62,14 @@ class PeerAddresses:
         return not contains(LINK_LOCAL, host) or host.startswith("fe80:") or contains(on_link(), host)
 
     def accepted(self, source: str, reports: Iterable[NodeInfo]) -> list[NodeInfo]:
-        """Return the reports that `accept` believes. Takes a system call for each."""
+        """Return the announcements from the IP address `source` whose addresses `accept` believes. Each takes a system call."""
         return [node for node in reports if self.accept(source, [node.api_address, node.raft_address])]
 
     def accept(self, source: str, addresses: Iterable[str | None]) -> bool:
-        """Return whether to believe the machine at the IP address `source` that a node has these addresses."""
+        """Return whether to believe the machine at the IP address `source` when it says that a node has these addresses.
+
+        Addresses that come over loopback are remembered, so that `check` allows them later.
+        """
         try:
             hosts = {address: parse_address(address)[0] for address in addresses if address is not None}
         except ValueError:
@@ -74,7 +81,10 @@ class PeerAddresses:
 
 
 def _may_name(source: str, host: str) -> bool:
-    """A machine can't know nodes at addresses that are out of its own reach, and those of this machine speak for themselves."""
+    """Return whether the machine at the IP address `source` can plausibly know a node at the IP address `host`.
+
+    It can't know nodes at addresses that are out of its own reach, and the nodes on this machine announce themselves.
+    """
     if contains(LOOPBACK, host):
         return False
     if is_this_machine(host):

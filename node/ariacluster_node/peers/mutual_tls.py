@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 MAX_CERTIFICATE_BYTES = 512
-"""A node's certificate has about 300. Those of all members must fit into one log entry."""
+"""The size limit of a node's certificate, which has about 300 bytes. Those of all members must fit into one log entry."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -36,11 +36,12 @@ class Identity(msgspec.Struct, frozen=True):
         return key
 
     def sign(self, data: bytes) -> bytes:
+        """Return the signature of the data with this node's key (ECDSA with SHA-256); see `is_signed_by`."""
         return self.load_key().sign(data, ec.ECDSA(hashes.SHA256()))
 
 
 def create_identity(node_id: str) -> Identity:
-    """Create a P-256 key and its certificate. That is valid at any time, because a machine may start without a clock."""
+    """Create a P-256 key and a self-signed certificate that is valid at any date, because a machine may lack a clock."""
     key, name = ec.generate_private_key(ec.SECP256R1()), _subject(node_id)
     certificate = x509.CertificateBuilder(
         issuer_name=name,
@@ -76,15 +77,17 @@ class PeerTls:
     def __init__(self, identity: Identity) -> None:
         self.identity = identity
         self._members: dict[bytes, str] = {}
+        """The node id of each pinned certificate (DER)."""
         self._watchers: list[Callable[[], None]] = []
         self._contexts: dict[bool, ssl.SSLContext] = {}
+        """The cached TLS contexts: the server's under True, and the client's under False."""
 
     def trust(self, certificates: Mapping[str, bytes]) -> None:
         """Pin these certificates (DER, by node id) and no others. Invalid ones are left out."""
         members = {der: node for node, der in certificates.items() if _public_key(node, der)}
         if members != self._members:
             self._members = members
-            self._contexts = {}  # a context can't forget a certificate
+            self._contexts = {}  # A context can't forget a certificate, so new ones are needed.
             for watcher in list(self._watchers):
                 watcher()
 
@@ -93,10 +96,11 @@ class PeerTls:
         return self._members.get(certificate or b"")
 
     def is_member(self, node_id: str) -> bool:
+        """Return whether a certificate of this node is pinned now."""
         return node_id in self._members.values()
 
     def watch(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Call `callback` after each change of the members, in the thread of `trust`. The returned function ends that."""
+        """Call `callback` after each change of the members, in the thread of `trust`. Return a function that unsubscribes."""
         self._watchers.append(callback)
         return partial(self._watchers.remove, callback)
 
@@ -112,7 +116,8 @@ class PeerTls:
         return self._current_context(is_server=True)
 
     def _current_context(self, *, is_server: bool) -> ssl.SSLContext:
-        contexts = self._contexts  # if `trust` runs meanwhile, the outdated context must not be kept
+        # If `trust` replaces the cache in another thread meanwhile, the outdated context goes into the old cache.
+        contexts = self._contexts
         if is_server not in contexts:
             context = self._create_context(is_server=is_server)
             for certificate in self._members:

@@ -10,101 +10,107 @@ from ariacluster.domain.member import Member, host_port
 from ariacluster_node.peers.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
-"""Cluster ids are part of folder and file names on the nodes."""
+"""Matches a valid cluster id. The ids become part of folder and file names on the nodes, so they must be safe for that."""
 
 ShortText = Annotated[str, msgspec.Meta(max_length=255)]
-"""Anybody can send announcements, and nodes keep them and pass them on."""
+"""A text of limited length. Anybody can send announcements, and nodes keep them and pass them on."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A node as announced over mDNS.
-
-    `cluster_id` is empty while the node has no cluster. `address:port` is its API; `raft_port` is its Raft port (0:
-    unknown). `invited`: the node has no cluster and does not create one, because it was told which cluster to join.
-    `run_id` distinguishes two runs of the same node; it is not announced.
-
-    About its cluster: `members` is the number of members; `created_at` is the creation time in ms since the epoch (0:
-    unknown); `single_node` means that it joins another cluster by itself (`cluster_choice.joins_by_itself`); `recovered_from`
-    is the id of the cluster that it was recovered from.
-    """
+    """A node's announcement of itself and its cluster, as it is sent over mDNS."""
 
     node_id: ShortText
     node_name: ShortText
     cluster_name: ShortText
     cluster_id: ShortText = ""
+    """The id of the node's cluster; empty while it has none."""
     address: ShortText
     port: int
+    """The port of the node's API at `address`."""
     raft_port: int = 0
+    """The node's Raft port; 0 if unknown."""
     version: ShortText = ""
     members: int = 0
+    """The number of members of the node's cluster."""
     created_at: int = 0
+    """When the node's cluster was created, in ms since the epoch; 0 if unknown."""
     single_node: bool = False
+    """Whether the node's cluster joins another cluster without being asked; see `cluster_choice.joins_by_itself`."""
     recovered_from: ShortText = ""
+    """The id of the cluster from which the node's cluster was recovered, if any."""
     invited: bool = False
+    """Whether the node has no cluster and creates none, because it was told which cluster to join."""
     run_id: ShortText = ""
+    """A value that distinguishes two runs of the same node. It is not announced over mDNS."""
     temporary: bool = False
-    """Whether it runs only for one command, such as the quick start."""
+    """Whether the node runs only for one command, such as the quick start."""
     locked: bool = False
-    """Whether its cluster is locked."""
+    """Whether the node's cluster is locked."""
     standalone: bool = False
-    """Whether it has had no leader for a few seconds, and so admits no nodes."""
+    """Whether the node has had no leader for a few seconds, and so admits no other nodes."""
     downloads_log2: int = 0
     """The bit length of the number of downloads in an open cluster. Unlike the number, it rarely has to be announced again."""
 
     @property
     def api_address(self) -> str:
-        """`host:port` of its API."""
+        """The `host:port` of the node's API."""
         return host_port(self.address, self.port)
 
     @property
     def raft_address(self) -> str | None:
-        """`host:port` of its Raft port, or None if unknown."""
+        """The `host:port` at which the node takes Raft connections; None if unknown."""
         return host_port(self.address, self.raft_port) if self.raft_port else None
 
 
 class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's request to join a cluster.
-
-    `signature` shows that it has the key of its certificate. `proof`: of an invitation code if it is `invited`, otherwise of
-    the join secret; see `join_proofs`. `locked`: it must not end up in an open cluster. `from_cluster`: the cluster that it
-    belongs to and whose tasks it brings along; empty for a new node. `disconnected`: it has lost contact with that cluster,
-    and asks only for that one or its successor. `companions`: see `Admit`.
-    """
+    """A node's request to join a cluster."""
 
     member: Member
     cluster_name: str
     signature: bytes
+    """The signature that shows that the node has the key of its certificate."""
     proof: bytes = b""
+    """The proof that the node knows an invitation code if it is `invited`, or else the join secret; see `join_proofs`."""
     invited: bool = False
     locked: bool = False
+    """Whether the node must not end up in an open cluster."""
     from_cluster: str = ""
+    """The cluster that the node belongs to and whose tasks it brings along; empty for a new node."""
     disconnected: bool = False
+    """Whether the node has lost contact with `from_cluster`, and asks only for that cluster or its successor."""
     companions: tuple[Member, ...] = ()
+    """The other members of `from_cluster`, which an invitation admits together with this node; see the command `Admit`."""
 
 
 class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A node's credentials for its cluster: sent to a node that is admitted, and stored on disk.
-
-    `key` is the cluster key in hex; it only encrypts the secrets of tasks. `peers` and `api_addresses` map the members'
-    node ids to their last known Raft and API addresses (`host:port`), so that a node can find the others again.
-
-    `created_at` and `recovered_from`: see `NodeInfo`. `single_node`: the cluster has never had another member; this is
-    cleared on disk before the key is given to another node. `predecessors`: the clusters that this node has left, by id,
-    with the version of their `Access` at that moment, or None if it left alone. `access`: see `LocalNode.access`.
-    """
+    """A node's credentials for its cluster. They are sent to a node that is admitted, which stores them on disk."""
 
     cluster_id: str
     cluster_name: str
     key: str
+    """The cluster key in hex. It only encrypts the secrets of tasks."""
     peers: dict[str, str]
+    """The last known Raft address (`host:port`) of each member by node id, so that a node can find the others again."""
     api_addresses: dict[str, str] = {}
+    """The last known API address (`host:port`) of each member by node id."""
     created_at: int = 0
+    """When the cluster was created, in ms since the epoch; 0 if unknown."""
     single_node: bool = False
+    """Whether the cluster has never had another member. It is cleared on disk before the key is given to another node."""
     recovered_from: str = ""
+    """The id of the cluster from which this one was recovered, if any."""
     access: Access = msgspec.field(default_factory=Access)
+    """The newest member list and lock that the node has seen; see `LocalNode.access`."""
     predecessors: dict[str, int | None] = {}
+    """The clusters that this node has left, by id, each with its `Access.version` at that moment.
+
+    The version is None if the node left alone.
+    """
     is_locked_out: bool = False
-    """A member has refused this node because the cluster is locked. It was removed before it could learn the lock."""
+    """Whether a member has refused this node because the cluster is locked.
+
+    The node was then removed before it could learn the lock.
+    """
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):
@@ -112,8 +118,10 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def fingerprint(self) -> str:
-        """Identifies the cluster between its members. Unlike the public id, a stranger who leads a member into a made-up
-        membership can't choose it."""
+        """A hash of the cluster's id and key, by which its members tell it from other clusters.
+
+        Unlike the public id, it can't be chosen by a stranger who leads a member into a made-up membership.
+        """
         return hashlib.sha256(f"{self.cluster_id} {self.key}".encode()).hexdigest()[:32]
 
     def __repr__(self) -> str:  # without the key, which must never be logged
@@ -121,11 +129,12 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class JoinResponse(msgspec.Struct, frozen=True):
-    """A member's answer to a `JoinRequest`, with its own `proof`. `left_at_version`: if this member has come from the same
-    cluster, its entry in `Membership.predecessors`."""
+    """A member's answer to a `JoinRequest`."""
 
     membership: Membership
     proof: bytes = b""
+    """The answering member's own proof that it knows the invitation code or the join secret."""
     left_at_version: int | None = None
+    """If the answering member has come from the same cluster as the asking node: its entry in `Membership.predecessors`."""
     command_version: int = 1
     """The `Member.command_version` of the node that answers."""

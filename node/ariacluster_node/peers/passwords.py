@@ -8,8 +8,9 @@ from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
 from ariacluster_node.peers.access import Lock
 
-MEMORY_KIB, ITERATIONS = 19 * 1024, 2
-"""OWASP's recommendation for Argon2id with one lane, which a small NAS can afford."""
+# These costs are OWASP's recommendation for Argon2id with one lane, which a small NAS can afford.
+MEMORY_KIB = 19 * 1024
+ITERATIONS = 2
 
 
 def create_lock(password: str | None) -> Lock:
@@ -33,5 +34,5 @@ def verify_password(password: str, password_hash: str) -> bool:
 
 
 def _encode(password: str) -> bytes:
-    """Normalize first, because keyboards differ in how they compose an umlaut (RFC 8265, section 4.2)."""
+    """Return a password as normalized UTF-8, because keyboards differ in how they compose an umlaut (RFC 8265, section 4.2)."""
     return unicodedata.normalize("NFC", password).encode(errors="surrogatepass")

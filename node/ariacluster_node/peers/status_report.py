@@ -9,8 +9,7 @@ OFFLINE_AFTER_S = 5.0
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """Progress of one attempt, in bytes and bytes per second. Sent in status reports, never written to the log.
-    `stalled_for`: whole minutes without progress. A torrent that is `seeding` is not `active`: it has no slot."""
+    """The progress of one attempt, in bytes and bytes per second. It is sent in status reports, never written to the log."""
 
     attempt: int
     completed: int = 0
@@ -18,54 +17,58 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     speed: int = 0
     connections: int = 0
     active: bool = False
+    """Whether the download is running and takes a slot. A torrent that is `seeding` is not active."""
     stalled_for: int = 0
+    """The whole minutes for which the download has made no progress."""
     uploaded: int = 0
     upload_speed: int = 0
     seeders: int = 0
     seeding: bool = False
     completed_files: int = 0
-    """See `Checkpoint`."""
+    """For a group: the number of files that are in the download folder."""
     failed_files: int = 0
-    """See `Checkpoint`."""
+    """For a group: the number of files that the attempt has given up."""
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """Status that a node sends once a second. Not replicated: a lost report costs one second of staleness.
-
-    `problem`: why the node takes no tasks, as a sentence, or empty. `evacuate`: running downloads should move to other
-    nodes because the disk is almost full or a fault persists. `peak_speed`: highest recent speed (bytes/s).
-    `completion_rate`: recently completed tasks per second. `stopping`: the node is shutting down, this is its last
-    report. `clock`: its machine's time (ms since the epoch). `agreed_time`: the cluster's, 0 if it doesn't know it yet.
-    """
+    """The status that a node sends to the leader once a second. It is not replicated, and a lost report doesn't matter."""
 
     node: str
     download_speed: int = 0
     upload_speed: int = 0
     disk_free: int = 0
     disk_total: int = 0
-    """0 if the disk doesn't tell its size. `disk_free` is `UNKNOWN_FREE` then."""
+    """The size of the download folder's disk; 0 if the disk doesn't report it. `disk_free` is `UNKNOWN_FREE` then."""
     cpu: float = 0.0
     memory: float = 0.0
     uptime: float = 0.0
     aria2_version: str = ""
     problem: str = ""
+    """Why the node takes no tasks, as a sentence, or empty."""
     evacuate: bool = False
+    """Whether the running downloads should move to other nodes, because the disk is almost full or a fault persists."""
     peak_speed: int = 0
+    """The node's highest recent download speed, in bytes per second."""
     completion_rate: float = 0.0
+    """The number of tasks per second that the node has recently completed."""
     tasks: dict[str, Progress] = {}
+    """The progress of the node's downloads, by task id."""
     stopping: bool = False
+    """Whether the node is shutting down, so that this is its last report."""
     clock: int = 0
+    """The time of the node's machine, in ms since the epoch."""
     spares: dict[str, int] = {}
-    """Bytes that the node has of tasks that started over elsewhere; see `Task.spare_nodes`."""
+    """The bytes that the node still has of tasks that started over elsewhere, by task id; see `Task.spare_nodes`."""
     agreed_time: int = 0
+    """The cluster's time as the node knows it, in ms since the epoch; 0 if it doesn't know it yet."""
     copies: dict[str, Progress] = {}
-    """By task: its files that arrive from other nodes, or that are being verified."""
+    """The progress of the files that arrive from other nodes or are being verified, by task id."""
     undeleted: str = ""
     """Why the node can't delete the files of a removed task, or empty."""
     relayed_speed: int = 0
-    """Bytes/s that relays bring for its downloads. They are part of the relays' `download_speed`, not of its own."""
+    """The bytes per second that relays fetch for this node's downloads. They count in the relays' `download_speed` only."""
     disk_reserved: int = 0
-    """The part of `disk_free` that is reserved for its copies, and by other nodes on its machine."""
+    """The part of `disk_free` that is reserved for this node's copies, and by other nodes on its machine."""
     cache_problem: str = ""
     """Why the node can't make or remove its links in the cache of Hugging Face, or empty."""
 
@@ -76,11 +79,12 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class NodeView(msgspec.Struct, frozen=True, kw_only=True):
-    """A member with its latest report. `silent_for`: seconds since the last message, None if there was none.
-    `vanished`: it reported to this leader and then disappeared without shutting down or going to sleep."""
+    """A member together with its latest status report."""
 
     member: Member
     report: StatusReport | None
     silent_for: float | None
+    """The seconds since the member's last message; None if there was none."""
     online: bool
     vanished: bool = False
+    """Whether the member reported to this leader, and then disappeared without shutting down or going to sleep."""
