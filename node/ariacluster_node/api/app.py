@@ -74,7 +74,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
 
 @needs("public")
 async def start_page(request: web.Request) -> web.Response:
-    """Send browsers to the web app, which has its own port; without one, to the description of the API."""
+    """Redirect a browser to the web app, which has its own port. Without a web app, redirect it to the API's documentation."""
     member = request.app[SERVICES].local_node.member
     # Behind a reverse proxy, the address of the web app is unknown.
     if not member.ui_port or "X-Forwarded-Proto" in request.headers:
@@ -92,7 +92,10 @@ async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
 
 @web.middleware
 async def catch_up_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Catch up and repeat a stale read that ends in 404 or 409: clients would forget the task, or give up."""
+    """If a read from a stale state ends in 404 or 409, catch up with the log and repeat it.
+
+    Otherwise, clients would forget a task that this node only hasn't heard of yet, or give up.
+    """
     try:
         return await handler(request)
     except (NotFound, Conflict):

@@ -23,6 +23,7 @@ SEEDING = ("seed-ratio", "seed-time")
 
 @routes.operation("get", paths.CLIENTS, "Get the values for aria2 clients", ClientSetupResource, scope="downloads")
 async def show(request: web.Request) -> web.Response:
+    """Return the host, port, kind of secret and folders to enter in an aria2 client."""
     check_query(request, "fresh")
     services = await read_services(request)
     return read_response(services, _describe(services, request.app[GUARD]))
@@ -38,6 +39,7 @@ async def show(request: web.Request) -> web.Response:
     errors=(Conflict,),
 )
 async def set_seeding(request: web.Request) -> web.Response:
+    """Store `seed-ratio` and `seed-time` as default options for the torrents that aria2 clients add."""
     seeding = await parse_body(request, SeedingRequest)
     services = await write_services(request)
     # Without a ratio, aria2's default of 1 would end the seeding before its time.
@@ -50,12 +52,19 @@ async def set_seeding(request: web.Request) -> web.Response:
     return json_response(_describe(services, request.app[GUARD]))
 
 
+def _kind_of_secret(services: Services, guard: RequestGuard) -> str:
+    """Return which secret aria2 clients have to send: `token`, `rpc_secret` or `none`."""
+    if services.authenticator.lock:
+        return "token"
+    return "rpc_secret" if guard.has_rpc_secret else "none"
+
+
 def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
     me, state = services.local_node.member, services.replica.state
     settings, https = state.settings, urlsplit(me.https_url)
     members = sorted(state.members.values(), key=lambda member: member.name)
-    delivered = {one.folder for one in targets(settings.deliver_to, members)}
-    folders = delivered or {one.folder for one in members}
+    delivered = {member.folder for member in targets(settings.deliver_to, members)}
+    folders = delivered or {member.folder for member in members}
     # Nodes may have mounted a shared folder at different paths.
     names: dict[str, list[str]] = {}
     for member in members:
@@ -69,7 +78,7 @@ def _describe(services: Services, guard: RequestGuard) -> ClientSetupResource:
         https=bool(me.https_url),
         local_only=allowed_networks.contains(allowed_networks.LOCALHOST, me.address),
         sleeps=me.sleeps,
-        secret="token" if services.authenticator.lock else "rpc_secret" if guard.has_rpc_secret else "none",
+        secret=_kind_of_secret(services, guard),
         folders=[FolderResource(path, nodes) for path, nodes in names.items()],
         scattered=not delivered and len(folders) > 1,
         path_aliases=list(settings.alias_paths),

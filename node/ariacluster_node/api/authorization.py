@@ -1,4 +1,4 @@
-"""Check each request's credential against the scope of its route, and end requests whose credential ends."""
+"""Check each request's credential against the scope of its route, and end running requests whose credential is revoked."""
 
 from collections.abc import Callable, Hashable
 
@@ -15,24 +15,29 @@ from ariacluster_node.peers.access import Lock, accepts
 from ariacluster_node.state import proposals
 
 Conditions = dict[Hashable, Callable[[Lock | None], bool]]
-"""The tests that a new lock must pass for a request to continue. The keys keep a WebSocket from adding one per call."""
+"""The tests that a new lock must pass for a request to continue.
+
+They have keys, so that a WebSocket with many RPC calls doesn't collect one test per call.
+"""
 
 _LOCK = "lock"
-"""The key of the condition of `end_with_lock`."""
+"""The key in `Conditions` of the test that `end_with_lock` adds."""
 
 _CONDITIONS: web.RequestKey[Conditions] = web.RequestKey("access_conditions")
 _RUNNING: web.AppKey[dict[int, web.Request]] = web.AppKey("running_requests")
 
 
 def add_to(app: web.Application) -> None:
-    """Prepare `app` for `authorization_middleware`."""
+    """Prepare `app` for `authorization_middleware`, and make each change of the lock end the requests that it shuts out."""
     local_node = app[SERVICES].local_node
     app[_RUNNING] = {}
 
     def end_unauthorized() -> None:
         for request in list(app[_RUNNING].values()):
-            # A complete write gets its response, because it may be the change itself. The state machine checks it again.
-            if request.method not in ("GET", "HEAD") and request.content.is_eof() and _LOCK not in request[_CONDITIONS]:
+            # A fully received write gets its response, because it may be the very request that has changed the lock. The state
+            # machine checks its credential again.
+            is_received_write = request.method not in ("GET", "HEAD") and request.content.is_eof()
+            if is_received_write and _LOCK not in request[_CONDITIONS]:
                 continue
             if not all(holds(local_node.lock) for holds in request[_CONDITIONS].values()):
                 abort_connection(request)
@@ -42,7 +47,7 @@ def add_to(app: web.Application) -> None:
 
 @web.middleware
 async def authorization_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Raise `Unauthorized` or `Forbidden` before the handler runs or the body is read."""
+    """Raise `Unauthorized` or `Forbidden` if the sender lacks the route's scope, before the body is read."""
     request[_CONDITIONS] = {}
     scope = "public" if request.match_info.http_exception else scope_of(request.match_info.handler)
     principal = principal_of(request)
@@ -60,7 +65,10 @@ async def authorization_middleware(request: web.Request, handler: Handler) -> we
 
 
 def principal_of(request: web.Request) -> Principal:
-    """Return the sender. A token comes before the owner's header, so that the owner can try out what it allows."""
+    """Return who sends the request: a member, the node's owner, or the holder of a token or session.
+
+    In a locked cluster, a token counts before the owner's header, so that the owner can try out what the token allows.
+    """
     if is_from_member(request):
         return MEMBER
     authenticator = request.app[SERVICES].authenticator
@@ -77,7 +85,7 @@ def has_owner_header(request: web.Request) -> bool:
 
 
 def act_as(request: web.Request, principal: Principal) -> None:
-    """Make the following writes in this sender's name, and end the request when its credential ends."""
+    """Make the request's following writes in this sender's name, and end the request when its credential is revoked."""
     proposals.CLIENT.set(_requested_by(request, principal.token_name))
     proposals.CREDENTIAL.set(principal.credential)
     proposals.IS_TRUSTED.set(principal.is_trusted)
@@ -94,7 +102,10 @@ def end_with_lock(request: web.Request) -> None:
 
 
 def _requested_by(request: web.Request, token_name: str) -> str:
-    """Return the sender for the history: `CLIENT ADDRESS [TOKEN]`. A client names itself, so its name can't have brackets."""
+    """Return the sender as the history shows it: `CLIENT ADDRESS [TOKEN]`.
+
+    A client chooses its own name, so brackets are removed from it. Otherwise, it could pretend to have a token.
+    """
     address = (request.remote or "").removeprefix("::ffff:")
     header = request.headers.get(paths.CLIENT, "")
     client = "".join(char for char in header if char.isprintable() and char.isascii() and char not in "[]").strip()

@@ -1,4 +1,4 @@
-"""Members, leadership transfer, joining and recovery of the cluster."""
+"""Handlers for the cluster as a whole: its state, invitations, joining, merging, leadership transfer and recovery."""
 
 from aiohttp import web
 
@@ -27,6 +27,7 @@ routes = Routes()
     scope="downloads",
 )
 async def show(request: web.Request) -> web.Response:
+    """Describe the cluster as this node sees it. This also works without a leader."""
     return json_response(request.app[SERVICES].cluster_status.cluster())
 
 
@@ -41,6 +42,7 @@ async def show(request: web.Request) -> web.Response:
     local=True,
 )
 async def join(request: web.Request) -> web.Response:
+    """Make this node join another cluster, or return the question that the user must answer first."""
     principal_of(request).require_trust()
     body = await parse_body(request, JoinBody)
     return json_response(await request.app[SERVICES].manual_join.join(body.target, body.confirm))
@@ -48,6 +50,7 @@ async def join(request: web.Request) -> web.Response:
 
 @routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", cluster_resources.InvitationResource)
 async def invite(request: web.Request) -> web.Response:
+    """Create an invitation with which one more machine can join, also if the cluster is locked."""
     services = await write_services(request)
     return json_response(await services.invitations.create())
 
@@ -62,6 +65,7 @@ async def invite(request: web.Request) -> web.Response:
     errors=(Unavailable, NotFound, Conflict),
 )
 async def transfer(request: web.Request) -> web.Response:
+    """Make another voter the leader, and return the cluster afterwards."""
     transfer_request = await parse_body(request, TransferRequest)
     services = await write_services(request)
     await services.leadership.transfer(transfer_request.node, forwarded=is_from_member(request))
@@ -78,10 +82,11 @@ async def transfer(request: web.Request) -> web.Response:
     errors=(NotFound, Conflict),
 )
 async def merge(request: web.Request) -> web.Response:
+    """Move the nodes and tasks of this cluster into another cluster."""
     principal_of(request).require_trust()
     services = request.app[SERVICES]
     body = await parse_body(request, MergeRequest)
-    code = body.code.rpartition("/")[2]  # users may copy it together with the address
+    code = body.code.rpartition("/")[2]  # Users may copy the code together with the address before it.
     await services.cluster_merge.merge(body.into, code, body.access_version)
     return json_response(services.cluster_status.cluster())
 
@@ -95,6 +100,7 @@ async def merge(request: web.Request) -> web.Response:
     local=True,
 )
 async def recovery(request: web.Request) -> web.Response:
+    """Describe what starting a new cluster from this node's data would keep and lose, without doing it."""
     return json_response(request.app[SERVICES].cluster_status.recovery())
 
 
@@ -108,8 +114,11 @@ async def recovery(request: web.Request) -> web.Response:
     errors=(Forbidden, Conflict),
 )
 async def recover(request: web.Request) -> web.Response:
-    """Only for the owner or `admin`, in open clusters too: this node may have slept through the lock, and would give its
-    secrets to whoever joins the new cluster."""
+    """Start a new cluster with this node's data, after the majority of the voters is lost.
+
+    Only the owner or `admin` may do that, in open clusters too: this node may have slept while the cluster was locked, and
+    would give its secrets to whoever joins the new cluster.
+    """
     services = request.app[SERVICES]
     if not principal_of(request).is_trusted:
         raise Forbidden(services.cluster_status.recovery_refusal())
@@ -134,6 +143,7 @@ async def recover(request: web.Request) -> web.Response:
     local=True,
 )
 async def set_home(request: web.Request) -> web.Response:
+    """Record whether a laptop's present network is a home network, in which it serves other machines, too."""
     if not is_this_machine(request.remote or ""):
         raise Forbidden("home.owner_only")
     services = request.app[SERVICES]

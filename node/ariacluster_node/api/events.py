@@ -25,7 +25,7 @@ HEARTBEAT_S = 10.0
 """Seconds without events after which a comment or ping is sent."""
 
 STALL_TIMEOUT_S = 10.0
-"""Seconds that one write may block; then the subscriber is too slow or gone, and is disconnected."""
+"""The seconds for which one write may block. After that, the subscriber is too slow or gone, and is disconnected."""
 
 CLOSE_TIMEOUT_S = 0.5
 """Seconds to wait for the client to close its side."""
@@ -46,7 +46,7 @@ HEADERS = {
 
 
 def add_routes(app: web.Application, hub: EventHub) -> None:
-    """Add the routes to `app`, backed by `subscriptions`. All subscriptions end when the application shuts down."""
+    """Add the route to `app`, backed by `hub`. All subscriptions end when the application shuts down."""
 
     async def close(_: web.Application) -> None:
         hub.close()
@@ -75,6 +75,7 @@ def add_routes(app: web.Application, hub: EventHub) -> None:
     scope="downloads",
 )
 async def events(request: web.Request) -> web.StreamResponse:
+    """Stream the requested topics until either side ends: over a WebSocket if the client asks for one, else as SSE."""
     check_query(request, "topics", "watch", "top", "since")
     topics = _parse_topics(request.query.get("topics"))
     watch = _check_ids(split_commas(request.query.get("watch")))
@@ -92,6 +93,7 @@ async def events(request: web.Request) -> web.StreamResponse:
 
 
 async def _serve_sse(request: web.Request, subscription: Subscription) -> web.StreamResponse:
+    """Send the frames of a subscription as server-sent events, with an empty comment as the keep-alive."""
     response = web.StreamResponse(headers=HEADERS)
     await response.prepare(request)
     if request.method == "HEAD":
@@ -122,6 +124,7 @@ async def _serve_socket(
 
 
 async def _send(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
+    """Send the frames of a subscription over the WebSocket, and close it when the subscription ends."""
     try:
         with contextlib.suppress(EOFError):
             while True:
@@ -135,6 +138,7 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
 
 
 async def _receive(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
+    """Apply the client's `Watch` messages to its subscription. An invalid message ends the subscription."""
     async for frame in client_limits.messages(request, socket):
         if frame.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
             return

@@ -91,6 +91,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     scope="downloads",
 )
 async def list_files(request: web.Request) -> web.Response:
+    """Return one page of a task's files, from another node if that has them."""
     check_query(request, "after", "limit", "status", "fresh")
     status = request.query.get("status", "")
     if status not in ("", *task_resources.FILE_STATES):
@@ -116,6 +117,7 @@ async def list_files(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def get_file(request: web.Request) -> web.StreamResponse:
+    """Send one file of a task, or a range of it, from any node that has it."""
     task_id, index = full_task_id(request.match_info["id"]), _parse_index(request.match_info["index"], "index")
     check_query(request, "inline", "fresh")
     services = await read_services(request)
@@ -150,6 +152,7 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     scope="downloads",
 )
 async def get_archive(request: web.Request) -> web.StreamResponse:
+    """Send all or some files of a task as one zip archive, from any node that has them."""
     task_id = full_task_id(request.match_info["id"])
     check_query(request, "files", "fresh")
     indexes = {_parse_index(text, "files") for text in split_commas(request.query.get("files"))}
@@ -181,6 +184,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     scope="downloads",
 )
 async def copy(request: web.Request) -> web.Response:
+    """Ask for a copy of a task's files on another node. The transfer goes on after the response."""
     body = await parse_body(request, requests.MoveRequest)
     services = await write_services(request)
     task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
@@ -198,6 +202,7 @@ async def copy(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def share(request: web.Request) -> web.Response:
+    """Create an expiring link with which anybody can download one or all files of a task."""
     body = await parse_body(request, requests.ShareRequest)
     services = await write_services(request)
     task = services.task_actions.find(request.match_info["id"])
@@ -216,6 +221,7 @@ async def share(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def revoke_links(request: web.Request) -> web.Response:
+    """Make all existing share links of a task invalid."""
     services = await write_services(request)
     task = services.task_actions.find(request.match_info["id"])
     await request.app[SHARE_LINKS].revoke(task)
@@ -233,6 +239,7 @@ async def revoke_links(request: web.Request) -> web.Response:
     scope="public",
 )
 async def get_shared(request: web.Request) -> web.StreamResponse:
+    """Send the file or archive that a share link names. The token in the link replaces any other credential."""
     # Unknown parameters are ignored, because messengers add their own to a link.
     await read_services(request)
     task, file = request.app[SHARE_LINKS].resolve(request.match_info["token"])
@@ -246,7 +253,11 @@ async def _respond(
     send_own: Callable[[], Awaitable[web.StreamResponse]],
     forward: Callable[[str, bool], Awaitable[web.StreamResponse]],
 ) -> web.StreamResponse:
-    """Respond from the first node that can read the files: with `send_own`, or with `forward` for another node."""
+    """Respond with a task's files from the first node that can read them.
+
+    `send_own` sends them from this node. `forward` gets them from another node, and is told that node's id and whether it is
+    the last one to ask.
+    """
     me = request.app[SERVICES].replica.node_id
     nodes, errors = request.app[FILES].nodes_to_ask(task, forwarded=is_from_member(request)), []
     for node in nodes:
@@ -254,14 +265,14 @@ async def _respond(
             return await (send_own() if node == me else forward(node, node == nodes[-1]))
         except (NotFound, Conflict, Unavailable) as error:
             errors.append(error)
-    # While any copy is only out of reach, the file is not lost.
+    # Prefer `Unavailable` to `NotFound`: while any copy is only out of reach, the file is not lost.
     raise max(errors, key=lambda error: isinstance(error, Unavailable))
 
 
 async def _forward(
     request: web.Request, node: str, path: str, name: str, *, inline: bool, is_last: bool
 ) -> web.StreamResponse:
-    """Send the bytes of another node as the file `name`, or raise its error."""
+    """Request `path` from another node and pass its bytes on as the file `name`, or raise that node's error."""
     if "fresh" in request.query:
         path += f"{'&' if '?' in path else '?'}fresh={quote(request.query['fresh'])}"
     headers = forwarded_request_headers(request.headers)
@@ -278,6 +289,7 @@ async def _forward(
 
 
 async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:
+    """Send a file from this node, and honor the headers `Range`, `If-Range` and `If-None-Match`."""
     modified = formatdate(content.modified / 1e9, usegmt=True) if content.modified else ""
     headers = {"Accept-Ranges": "bytes", "ETag": content.etag, **file_headers(content.name, inline=inline)}
     if modified:
@@ -296,7 +308,7 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
 def requested_range(request: web.Request, length: int, validators: Collection[str]) -> range | None:
     """Return the offsets that the header `Range` asks for (RFC 9110, section 14.1.2); None for the whole file.
 
-    An empty result can't be satisfied. `validators`: the file's ETag and date.
+    An empty range means that the request can't be satisfied. `validators` are the file's ETag and date, for `If-Range`.
     """
     if "If-Range" in request.headers and request.headers["If-Range"] not in validators:
         return None
@@ -310,7 +322,7 @@ def requested_range(request: web.Request, length: int, validators: Collection[st
 
 
 def file_response(wanted: range | None, length: int, headers: dict[str, str]) -> web.StreamResponse:
-    """Return the status and headers for a result of `requested_range`."""
+    """Return an unsent response with the status (200, 206 or 416) and headers for a result of `requested_range`."""
     if wanted is None:
         return web.StreamResponse(headers=headers | {"Content-Length": str(length)})
     if not wanted:

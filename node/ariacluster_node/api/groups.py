@@ -1,4 +1,4 @@
-"""Handlers that add and synchronize groups. Those for tasks do everything else with them."""
+"""Handlers that add and synchronize groups. All other actions on a group use the handlers for tasks."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -35,6 +35,7 @@ EXAMPLE = {"text": "https://example.com/a.iso\nhttps://example.com/b.iso\n", "na
     scope="downloads",
 )
 async def preview_group(request: web.Request) -> web.Response:
+    """List a folder or model, and return which files a request would add, without changing anything."""
     body = await _parse_create(request)
     async with _groups(request) as groups:
         return json_response(await groups.preview(body, by_owner=has_owner_header(request)))
@@ -52,6 +53,7 @@ async def preview_group(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def add_group(request: web.Request) -> web.Response:
+    """List a folder, model or list of links, and add it as a group. If the group exists, sync it."""
     body = await _parse_create(request)
     async with _groups(request) as groups:
         result = await groups.add(body, by_owner=has_owner_header(request))
@@ -69,6 +71,7 @@ async def add_group(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def sync_group(request: web.Request) -> web.Response:
+    """Compare a group with its source, and download the files that are new."""
     body = await parse_body(request, SyncRequest)
     async with _groups(request) as groups:
         return json_response(await groups.sync(request.match_info["id"], body))
@@ -83,6 +86,7 @@ async def sync_group(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def show_hub(request: web.Request) -> web.Response:
+    """Return the address of Hugging Face, or of the mirror that a new model would come from."""
     check_query(request, "hub", "fresh")
     services = await read_services(request)
     return read_response(
@@ -91,6 +95,7 @@ async def show_hub(request: web.Request) -> web.Response:
 
 
 async def _parse_create(request: web.Request) -> GroupCreate:
+    """Parse the body of a preview or add. For a hub link, drop the headers that have a credential of this cluster."""
     async with parse_batch(request, GroupCreate, max_bytes=MAX_BATCH_BYTES) as body:
         if not is_hub_link((body.url or "").strip(), body.hub):
             return body
@@ -102,7 +107,10 @@ async def _parse_create(request: web.Request) -> GroupCreate:
 
 @asynccontextmanager
 async def _groups(request: web.Request) -> AsyncIterator[Groups]:
-    """Hold a slot for listings. A slow server can take minutes, so they don't use those for batches."""
+    """Yield the `Groups` service while holding one of the client's slots for listings.
+
+    A slow server can take minutes, so listings don't use the slots for batches.
+    """
     async with request.app[client_limits.LISTINGS].slot_for(request.remote):
         services = await write_services(request, fall_back=True)
         await services.status_reporter.refresh()

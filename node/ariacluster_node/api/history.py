@@ -1,4 +1,4 @@
-"""The cluster's history: past events and who caused them, and statistics."""
+"""Handlers for the cluster's history and statistics: past events, daily traffic and recent speeds."""
 
 from aiohttp import web
 
@@ -31,6 +31,7 @@ BEFORE = Parameter("before", "Only events before the one with this number.", int
     scope="downloads",
 )
 async def history(request: web.Request) -> web.Response:
+    """List the past events that match the query, the newest first, as many as fit into one response."""
     check_query(request, "task", "node", "kind", "before", "limit", "fresh")
     services = await read_services(request)
     entries = services.history.query(
@@ -51,6 +52,7 @@ async def history(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def statistics(request: web.Request) -> web.Response:
+    """Return the traffic of each day, and how much of each data cap is used."""
     check_query(request, "fresh")
     services = await read_services(request)
     return read_response(services, services.usage.statistics())
@@ -64,6 +66,7 @@ async def statistics(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def speeds(request: web.Request) -> web.Response:
+    """Return the download and upload speeds for each second of the last five minutes."""
     check_query(request, "fresh")
     services = await read_services(request)
     return read_response(services, services.speeds.resource())

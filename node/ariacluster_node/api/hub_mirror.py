@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from hashlib import sha256
 from itertools import accumulate
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import parse_qs
 
 import structlog
@@ -33,8 +33,11 @@ from ariacluster_node.system.concurrency import in_turns
 
 log = structlog.get_logger()
 
-MAX_REMEMBERED, REMEMBER_MS = 1_000, 60_000
-"""Limits of `_Visits`. A client's next request for the same file follows within seconds."""
+MAX_REMEMBERED = 1_000
+"""The most entries in `_Visits`."""
+
+REMEMBER_MS = 60_000
+"""How long an entry in `_Visits` is valid. A client's next request for the same file follows within seconds."""
 
 _API = re.compile(
     r"/api/(?P<repository>(?:models|datasets|spaces)/[^/]+(?:/[^/]+)??)"
@@ -42,7 +45,7 @@ _API = re.compile(
 )
 
 _DOWNLOAD_RANGE = re.compile(r"(?:bytes=\d+-)?")
-"""The header `Range` of a client that saves the file: it has none, or resumes."""
+"""Matches the header `Range` of a client that saves the whole file: it is missing, or resumes at an offset."""
 
 _HUB_ERRORS = {
     "failure.hub_gated": ("GatedRepo", "mirror.gated"),
@@ -53,32 +56,44 @@ _HUB_ERRORS = {
     "failure.hub_revision": ("RevisionNotFound", "mirror.no_revision"),
     "failure.hub_path": ("EntryNotFound", "failure.hub_path"),
 }
-"""By the message for a refusal of the hub: its `X-Error-Code`, and the message for the mirror's client."""
+"""For each message about a refusal of the real hub: the `X-Error-Code` and the message that the mirror's client gets."""
 
 _POINTER_BYTES = len("version https://git-lfs.github.com/spec/v1\noid sha256:\nsize \n") + 64
 """The size of a Git LFS pointer, without the digits of the file's size."""
 
 
+class _Visit(NamedTuple):
+    """The commit from which a client was last told about a file."""
+
+    at: int
+    """The time of the response, in ms since the epoch."""
+    commit: Commit
+    got_wrong_bytes: bool
+    """Whether the file has failed its checksum, so that the client must not resume after the bytes that it has."""
+
+
 class _Visits:
-    """What each client has last got for the address of a file, if it is expected to ask again.
+    """Remembers from which commit each client was told about a file, so that its next request gets the same version.
 
     A client takes a file's digest from HEAD, and its bytes from one or more GETs. The branch may move in between.
     """
 
     def __init__(self) -> None:
-        self._visits: dict[tuple[str | None, str], tuple[int, Commit, bool]] = {}
+        self._visits: dict[tuple[str | None, str], _Visit] = {}
+        """The visits by the client's address and the path of its request."""
 
-    def remember(self, request: web.Request, commit: Commit, *, is_spoiled: bool = False) -> None:
-        """`is_spoiled`: the client has got wrong bytes, and must not resume after them."""
-        self._visits[request.remote, request.path] = request.app[MIRROR].clock.now(), commit, is_spoiled
+    def remember(self, request: web.Request, commit: Commit, *, got_wrong_bytes: bool = False) -> None:
+        self._visits[request.remote, request.path] = _Visit(request.app[MIRROR].clock.now(), commit, got_wrong_bytes)
         if len(self._visits) > MAX_REMEMBERED:
             del self._visits[next(iter(self._visits))]
 
-    def recall(self, request: web.Request) -> tuple[Commit | None, bool]:
-        """Return the arguments of `remember`, once."""
-        at, commit, is_spoiled = self._visits.pop((request.remote, request.path), (0, None, False))
-        is_recent = request.app[MIRROR].clock.now() < at + REMEMBER_MS
-        return (commit, is_spoiled) if is_recent and request.method == "GET" else (None, False)
+    def recall(self, request: web.Request) -> _Visit | None:
+        """Remove the client's last visit to this path. Return it if it is recent and this request is a GET."""
+        visit = self._visits.pop((request.remote, request.path), None)
+        if visit is None or request.method != "GET":
+            return None
+        is_recent = request.app[MIRROR].clock.now() < visit.at + REMEMBER_MS
+        return visit if is_recent else None
 
 
 MIRROR: web.AppKey[Mirror] = web.AppKey("mirror", Mirror)
@@ -95,6 +110,7 @@ def add_routes(app: web.Application, mirror: Mirror, catalog: HubCatalog) -> Non
 
 
 def is_for_mirror(request: web.Request) -> bool:
+    """Return whether the request's path is below `/hf`, where the node answers like the Hugging Face hub."""
     return request.path.startswith(f"{paths.HUB_MIRROR}/")
 
 
@@ -118,6 +134,7 @@ def _error(status: int, code: str, reason: str) -> web.Response:
 
 
 def _no_entry(commit: Commit) -> web.Response:
+    """Return the hub's 404 for a path that this commit doesn't have."""
     response = _error(404, "EntryNotFound", "failure.hub_path")
     response.headers["X-Repo-Commit"] = commit.repository.revision  # Clients then remember that the file doesn't exist.
     return response
@@ -128,6 +145,7 @@ def _path_in_hub(request: web.Request) -> str:
 
 
 def _parse(request: web.Request, path: str) -> HubFolder:
+    """Return the repository, revision and file that a path of the hub's website names. Raises `InvalidInput`."""
     hub = request.app[CATALOG].hub
     return parse_address(hub + path, hub)
 
@@ -137,7 +155,7 @@ def _parse(request: web.Request, path: str) -> HubFolder:
 
 @needs("downloads")
 async def describe(request: web.Request) -> web.Response:
-    """Describe a repository, its main branch, a folder in it, or some of its paths."""
+    """Answer a request to the hub's API: describe a repository, its main branch, a folder in it, or some of its paths."""
     if (found := _API.fullmatch(_path_in_hub(request))) is None:
         raise NotFound("mirror.unsupported")
     name = _parse(request, f"/{found['repository']}/tree/{found['rest'] or 'main'}")
@@ -160,6 +178,7 @@ async def _wanted_paths(request: web.Request) -> list[str]:
 
 
 async def _info(commit: Commit) -> dict[str, Any]:
+    """Return the hub's description of a repository at this commit, with its files as `siblings`."""
     siblings = []
     async for path, entry in in_turns(commit.files.items()):
         sibling: dict[str, Any] = {"rfilename": path, "blobId": entry.version, "size": entry.size}
@@ -172,7 +191,7 @@ async def _info(commit: Commit) -> dict[str, Any]:
 
 
 async def _tree(commit: Commit, folder: str, *, is_recursive: bool) -> web.Response:
-    """Return all items in one page, because llama.cpp reads no further one."""
+    """Return the files and folders in a folder of a commit, all in one page, because llama.cpp reads no further one."""
     prefix, items = folder and f"{folder}/", []
     async for item in in_turns(_items(commit)):
         if item["path"].startswith(prefix) and (is_recursive or "/" not in item["path"].removeprefix(prefix)):
@@ -181,7 +200,10 @@ async def _tree(commit: Commit, folder: str, *, is_recursive: bool) -> web.Respo
 
 
 def _items(commit: Commit) -> Iterator[dict[str, Any]]:
-    """Yield the folders and files. They have no `xetHash`, with which a client would fetch them from the hub itself."""
+    """Yield the folders and files of a commit as the hub's API lists them.
+
+    The files have no `xetHash`, because with it a client would fetch them from the hub itself.
+    """
     folders: set[str] = set()
     for path, entry in commit.files.items():
         for folder in accumulate(path.split("/")[:-1], "{}/{}".format):
@@ -193,6 +215,7 @@ def _items(commit: Commit) -> Iterator[dict[str, Any]]:
 
 
 def _lfs(entry: Entry) -> dict[str, Any] | None:
+    """Return the hub's `lfs` object for a file in Git LFS, which is one with a SHA-256; None for other files."""
     if not (entry.checksum or "").startswith("sha-256="):
         return None
     return {"oid": oid_of(entry), "size": entry.size, "pointerSize": _POINTER_BYTES + len(str(entry.size))}
@@ -203,23 +226,23 @@ def _lfs(entry: Entry) -> dict[str, Any] | None:
 
 @needs("downloads")
 async def resolve(request: web.Request) -> web.StreamResponse:
-    """Send a file. HEAD only describes it."""
+    """Send a file of a repository, which the cluster downloads if no node has it. A HEAD request only gets its headers."""
     mirror, catalog, visits = request.app[MIRROR], request.app[CATALOG], request.app[_VISITS]
     name = _parse(request, _path_in_hub(request))
     await read_services(request)
-    commit, is_spoiled = visits.recall(request)
-    commit = commit or await catalog.commit_of(name, needs_file=True)
+    visit = visits.recall(request)
+    commit = visit.commit if visit else await catalog.commit_of(name, needs_file=True)
     if (file := commit.files.get(name.path)) is None:
         return _no_entry(commit)
     if places := await mirror.known.places_of(commit.repository, file):
-        file = (
-            file if file.checksum else places[0].entry
-        )  # A gated repository shows its digests only to those who may read it.
+        # A gated repository shows its digests only to those who may read it, so use those of the stored file.
+        file = file if file.checksum else places[0].entry
     else:
         await catalog.check_access(commit, file)
 
     size, headers = file.size or 0, _file_headers(commit, file)
-    wanted = None if is_spoiled else requested_range(request, size, [headers["ETag"]])
+    must_start_over = visit is not None and visit.got_wrong_bytes
+    wanted = None if must_start_over else requested_range(request, size, [headers["ETag"]])
     response = file_response(wanted, size, headers)
     if request.method == "HEAD" or response.status == 416 or not size:
         visits.remember(request, commit)
@@ -249,7 +272,7 @@ async def _send(request: web.Request, response: web.StreamResponse, reading: Req
         if not response.prepared:
             raise
         log.info("file not sent completely", path=request.path, reason=error.detail)
-        request.app[_VISITS].remember(request, reading.commit, is_spoiled=isinstance(error, WrongContent))
+        request.app[_VISITS].remember(request, reading.commit, got_wrong_bytes=isinstance(error, WrongContent))
         client_limits.abort_connection(request)
     return response
 

@@ -33,7 +33,7 @@ from ariacluster_node.state.credential_encryption import TRACKER, SecretTracker
 routes = Routes()
 
 MAX_LOGIN_BYTES = 16 * 1024
-"""Enough for the longest password with every character escaped."""
+"""The size limit of a login's body: enough for the longest password with every character escaped."""
 
 NO_STORE = {"Cache-Control": "no-store"}
 
@@ -49,6 +49,7 @@ EXAMPLE_PASSWORD = "correct horse battery staple"
     scope="public",
 )
 async def show_access(request: web.Request) -> web.Response:
+    """Tell any client whether the cluster is locked, and which rights its credential has."""
     check_query(request)
     principal, node = principal_of(request), request.app[SERVICES].local_node
     resource = AccessResource(
@@ -74,6 +75,7 @@ async def show_access(request: web.Request) -> web.Response:
     scope="public",
 )
 async def login(request: web.Request) -> web.Response:
+    """Return a session for the cluster's password or for the code of a one-time link."""
     body = await parse_body(request, LoginRequest, max_bytes=MAX_LOGIN_BYTES)
     services = request.app[SERVICES]
     if body.link_code is None:
@@ -92,6 +94,7 @@ async def login(request: web.Request) -> web.Response:
     local=True,
 )
 async def create_login_link(request: web.Request) -> web.Response:
+    """Return a link with which the owner's browser logs in to this node's web app once, without the password."""
     # A browser's proof is not enough, or it could renew itself for ever.
     if not principal_of(request).is_owner:
         raise Forbidden("auth.owner_needed")
@@ -107,6 +110,7 @@ async def create_login_link(request: web.Request) -> web.Response:
 
 @routes.operation("get", paths.CLUSTER_LOCK, "Show what to check before locking (owner token only)", LockPlanResource)
 async def plan(request: web.Request) -> web.Response:
+    """Show the owner which nodes keep their access, and what is reset or paused, if the cluster is locked now."""
     principal_of(request).require_owner()
     check_query(request, "fresh")
     services = await read_services(request)
@@ -123,6 +127,7 @@ async def plan(request: web.Request) -> web.Response:
     errors=(Conflict,),
 )
 async def lock(request: web.Request) -> web.Response:
+    """Lock the cluster with a new password, if the owner has confirmed the current plan."""
     principal_of(request).require_owner()
     body = await parse_body(request, LockRequest)
     service = await _lock_service(request)
@@ -131,6 +136,7 @@ async def lock(request: web.Request) -> web.Response:
 
 @routes.operation("delete", paths.CLUSTER_LOCK, "Unlock the cluster", AccessChangeResource, errors=(Conflict,))
 async def unlock(request: web.Request) -> web.Response:
+    """Open the cluster again, which deletes its password and tokens."""
     service = await _lock_service(request)
     return json_response(await service.unlock())
 
@@ -145,6 +151,7 @@ async def unlock(request: web.Request) -> web.Response:
     errors=(TooManyGuesses, Conflict),
 )
 async def change_password(request: web.Request) -> web.Response:
+    """Set a new password. The request needs the old one, unless it comes from the node's owner."""
     body = await parse_body(request, PasswordRequest)
     if body.old_password is None:
         principal_of(request).require_owner()
@@ -154,6 +161,7 @@ async def change_password(request: web.Request) -> web.Response:
 
 @routes.operation("get", paths.TOKENS, "List tokens", list[TokenResource])
 async def list_tokens(request: web.Request) -> web.Response:
+    """List the tokens with their scopes, but without their secrets."""
     check_query(request, "fresh")
     services = await read_services(request)
     return read_response(services, services.lock.tokens())
@@ -170,6 +178,7 @@ async def list_tokens(request: web.Request) -> web.Response:
     errors=(Conflict,),
 )
 async def create_token(request: web.Request) -> web.Response:
+    """Create a token. Only this response has its secret."""
     body = await parse_body(request, TokenRequest)
     service = await _lock_service(request)
     return json_response(await service.create_token(body.name, body.scope), status=201, headers=NO_STORE)
@@ -184,6 +193,7 @@ async def create_token(request: web.Request) -> web.Response:
     errors=(NotFound, Conflict),
 )
 async def revoke_token(request: web.Request) -> web.Response:
+    """Delete a token, and answer once all online nodes refuse it."""
     service = await _lock_service(request)
     return json_response(await service.revoke_token(request.match_info["name"]))
 
@@ -215,7 +225,7 @@ async def exposed_secret_middleware(request: web.Request, handler: Handler) -> w
 
 
 async def _lock_service(request: web.Request) -> LockService:
-    """Return the service for a change, once this node knows which members are online."""
+    """Return the `LockService` for a change, once this node's state is current and it knows which members are online."""
     services = await write_services(request)
     await services.status_reporter.refresh()
     return services.lock

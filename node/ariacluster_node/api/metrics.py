@@ -25,11 +25,14 @@ SAMPLE_INTERVAL_S = 1.0
 COMMIT_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 LAG_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 
-disable_created_metrics()  # type: ignore[no-untyped-call]  # they would only repeat when the node started
+disable_created_metrics()  # type: ignore[no-untyped-call]  # The `_created` series would only repeat the start time.
 
 
 class Counters:
-    """Count events of this node. They stay out of the library's global registry: a process may have several nodes."""
+    """The Prometheus counters and histograms of one node, such as elections and finished downloads.
+
+    They stay out of the library's global registry, because a process may have several nodes.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -46,12 +49,13 @@ class Counters:
         self.failures = _counter("attempts_failed", "Failed attempts by reason.", "reason")
         self.finished = _counter("tasks_finished", "Finished downloads by status.", "status")
         self.finished_bytes = _counter("finished_bytes", "Bytes of completed downloads.")
-        self._last_leader: tuple[str | None, int] = (None, 0)  # with its term
+        self._last_leader: tuple[str | None, int] = (None, 0)
+        """The id and term of the leader that was last counted as an election."""
         replica.watch(self._on_applied)
         replica.on_commit(self.commits.observe)
 
     async def run(self) -> None:
-        """Measure until cancelled."""
+        """Measure the delay of the event loop and count elections, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             before, pause = loop.time(), until_next(SAMPLE_INTERVAL_S)
@@ -66,7 +70,10 @@ class Counters:
             self.elections.inc()
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        for before, after in applied.changes if applied else ():
+        """Count the failed attempts and finished downloads of one applied command."""
+        if applied is None:
+            return
+        for before, after in applied.changes:
             if before is None or after is None:
                 continue
             if after.failures and (not before.failures or after.failures[-1] is not before.failures[-1]):
@@ -79,7 +86,7 @@ class Counters:
 
 
 class NodeCollector(Collector):
-    """Read the current state. Cheap: nothing here iterates over all tasks."""
+    """Reads the node's current metrics for each request of Prometheus. That is cheap: nothing iterates over all tasks."""
 
     def __init__(self, services: Services, counters: Counters, hub: EventHub) -> None:
         self._services = services
@@ -112,7 +119,9 @@ class NodeCollector(Collector):
         yield _gauge("voters_missing", "Unreachable nodes that vote.", len(status.missing) if status else 0)
         yield _gauge("members", "Nodes of the cluster.", len(replica.state.members))
         followers = replica.consensus.followers() if status else []
-        yield _gauge("peers_connected", "On the leader: connected nodes.", sum(f.connected for f in followers))
+        yield _gauge(
+            "peers_connected", "On the leader: connected nodes.", sum(follower.connected for follower in followers)
+        )
         lag = max((follower.lag for follower in followers), default=0)
         yield _gauge("peers_lag_entries", "On the leader: log entries that the slowest node is missing.", lag)
         yield from self._counters.elections.collect()
@@ -195,6 +204,7 @@ def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
     scope="downloads",
 )
 async def metrics(request: web.Request) -> web.Response:
+    """Return the metrics in Prometheus's text format, or as OpenMetrics if the client asks for that."""
     check_query(request)
     encode, content_type = choose_encoder(request.headers.get("Accept", ""))
     return web.Response(body=encode(request.app[COLLECTOR]), headers={"Content-Type": content_type})

@@ -45,7 +45,7 @@ NODE_LIMIT = LIMIT._replace(schema=integer(1, paths.MAX_LIMIT, paths.MAX_LIMIT))
     scope="downloads",
 )
 async def nodes(request: web.Request) -> web.Response:
-    """Sorted by name. The cursor is a name, not a position, so that it stays valid if nodes come or go."""
+    """Return one page of the nodes, sorted by name. The cursor is a name, so that it stays valid if nodes come or go."""
     check_query(request, "limit", "cursor", "offset", "fresh")
     services = await read_services(request)
     all_nodes = services.cluster_status.nodes()
@@ -68,6 +68,7 @@ async def nodes(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def node(request: web.Request) -> web.Response:
+    """Describe one node, including what the cluster would miss if it were switched off."""
     services = await read_services(request)
     if bool_param(request, "check_copies"):
         await request.app[FILES].refresh_shared(services.node_actions.find(request.match_info["id"]).folder)
@@ -83,6 +84,7 @@ async def node(request: web.Request) -> web.Response:
     example={"slots": 8, "download_limit": 5_000_000},
 )
 async def set_limits(request: web.Request) -> web.Response:
+    """Change the slots and speed limits that the body names, and return the node."""
     patch = await parse_body(request, NodePatch)
     services = await write_services(request)
     member = await services.node_actions.set_limits(request.match_info["id"], patch)
@@ -99,6 +101,7 @@ async def set_limits(request: web.Request) -> web.Response:
     body_required=False,
 )
 async def drain(request: web.Request) -> web.Response:
+    """Stop assigning tasks to a node, and move its running ones away after `finish_within`."""
     body = await parse_body(request, DrainRequest) if request.can_read_body else DrainRequest()
     services = await write_services(request)
     member = await services.node_actions.drain(request.match_info["id"], body.finish_within)
@@ -111,6 +114,7 @@ async def drain(request: web.Request) -> web.Response:
     "post", paths.NODE_UNDRAIN, "Undrain a node: assign tasks to it again", cluster_resources.NodeResource
 )
 async def undrain(request: web.Request) -> web.Response:
+    """End the drain of a node, so that it gets tasks again."""
     services = await write_services(request)
     member = await services.node_actions.undrain(request.match_info["id"])
     await services.status_reporter.refresh()
@@ -126,6 +130,7 @@ async def undrain(request: web.Request) -> web.Response:
     local=True,
 )
 async def removal(request: web.Request) -> web.Response:
+    """Return the effects of removing a node, without removing it. This also works without a majority."""
     services, name_or_id = request.app[SERVICES], request.match_info["id"]
     needs_recovery = await services.node_removal.needs_recovery(name_or_id)
     await services.status_reporter.refresh()
@@ -152,6 +157,7 @@ async def removal(request: web.Request) -> web.Response:
     alias=paths.WORKER,
 )
 async def remove_node(request: web.Request) -> web.Response:
+    """Remove a node from the cluster, and redirect the files that were meant for it if the request says where."""
     force = bool_param(request, "force")
     services = await write_services(request)
     deliver_to = resolve_here(request.query.get("deliver_to"), services.local_node.member)

@@ -51,6 +51,7 @@ TRANSFERS = web.AppKey("transfers", TransferServer)
 def add_routes(
     app: web.Application, documents: Documents, transfers: TransferServer, task_files: TaskFiles, relay: RelayServer
 ) -> None:
+    """Add the routes for requests between nodes to `app`, backed by these services."""
     app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES], app[RELAY] = documents, transfers, task_files, relay
     app.add_routes(routes)
 
@@ -58,11 +59,11 @@ def add_routes(
 @routes.post(paths.PEER_JOIN)
 @needs("public")
 async def join(request: web.Request) -> web.Response:
-    """Admit a node, or tell a member who the others are."""
+    """Answer a node's request to join: admit it, or, if it is a member already, tell it who the other members are."""
     if not uses_peer_tls(request):
         raise Forbidden("peer.join_needs_tls")
     services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
-    if await services.home_networks.is_private():  # a second node on this machine would pass the key on
+    if await services.home_networks.is_private():  # Even a second node on this machine would pass the key on.
         raise Forbidden("security.private")
     return json_response(await services.join_requests.answer(join_request))
 
@@ -112,7 +113,10 @@ async def serve_reports(request: web.Request) -> web.StreamResponse:
 
 
 async def _serve_stream(request: web.Request, socket: web.WebSocketResponse, stream: LeaderStream) -> None:
-    """Receive and send until either side closes. Separate tasks, so that a slow reader can still report."""
+    """Receive a member's reports and send it overviews until either side closes.
+
+    Each direction has its own task, so that a member that reads slowly can still report.
+    """
     try:
         await race(_receive(request, socket, stream), _send(socket, stream))
     except AriaClusterError as error:
@@ -141,6 +145,7 @@ async def _send(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
 
 @routes.put(paths.PEER_DOCUMENT)
 async def accept_document(request: web.Request) -> web.Response:
+    """Store a torrent, Metalink or page of a listing that a member sends under its digest."""
     require_member(request)
     data = await read_body(request, MAX_DOCUMENT)
     await request.app[DOCUMENTS].accept(request.match_info["digest"], data)
@@ -149,6 +154,7 @@ async def accept_document(request: web.Request) -> web.Response:
 
 @routes.get(paths.PEER_DOCUMENT)
 async def send_document(request: web.Request) -> web.Response:
+    """Send a member the stored torrent, Metalink or page of a listing with this digest."""
     require_member(request)
     data = await request.app[DOCUMENTS].read(request.match_info["digest"])
     return web.Response(body=data, content_type="application/octet-stream")
@@ -156,12 +162,14 @@ async def send_document(request: web.Request) -> web.Response:
 
 @routes.get(paths.PEER_LISTING)
 async def send_listing(request: web.Request) -> web.Response:
+    """Send a member the list of the files that this node has of a task."""
     listing = await request.app[TRANSFERS].listing(_parse_ref(request))
     return web.Response(body=peer_messages.encode(listing), content_type="application/msgpack")
 
 
 @routes.get(paths.PEER_DATA)
 async def send_data(request: web.Request) -> web.Response:
+    """Send a member one block of a task's file, chosen by the file's index, an offset and a length."""
     ref = _parse_ref(request)
     data = await request.app[TRANSFERS].read(
         ref, *(_parse_int(request, name) for name in ("index", "offset", "length"))
@@ -171,6 +179,7 @@ async def send_data(request: web.Request) -> web.Response:
 
 @routes.get(paths.PEER_DIGESTS)
 async def send_digests(request: web.Request) -> web.Response:
+    """Send a member the digests of the blocks of a task's file, so that it can verify its copy."""
     ref = _parse_ref(request)
     digests = await request.app[TRANSFERS].digests(ref, _parse_int(request, "index"), _parse_int(request, "first"))
     return web.Response(body=digests, content_type="application/octet-stream")
@@ -178,6 +187,7 @@ async def send_digests(request: web.Request) -> web.Response:
 
 @routes.post(paths.PEER_BATCH)
 async def send_batch(request: web.Request) -> web.Response:
+    """Send a member several small files in one response."""
     require_member(request)
     files = await request.app[TASK_FILES].small_files(await parse_body(request, BatchRequest))
     return web.Response(body=msgspec.msgpack.encode(files), content_type="application/msgpack")
@@ -185,6 +195,7 @@ async def send_batch(request: web.Request) -> web.Response:
 
 @routes.post(paths.PEER_ROWS)
 async def send_rows(request: web.Request) -> web.Response:
+    """Send a member rows of this node's manifest of a group, which tell it what files this node has."""
     require_member(request)
     rows = await request.app[TASK_FILES].own_rows(await parse_body(request, RowsRequest))
     return web.Response(body=msgspec.msgpack.encode(rows), content_type="application/msgpack")
@@ -192,6 +203,7 @@ async def send_rows(request: web.Request) -> web.Response:
 
 @routes.post(paths.PEER_RELAY)
 async def relay_range(request: web.Request) -> web.StreamResponse:
+    """Fetch data from a server through this node's uplink for another member's download, and stream it back."""
     require_member(request)
     response, body = web.StreamResponse(), await read_body(request, MAX_BODY_BYTES)
 
@@ -211,6 +223,7 @@ async def relay_range(request: web.Request) -> web.StreamResponse:
 
 @routes.post(paths.PEER_CHECK)
 async def check_copy(request: web.Request) -> web.Response:
+    """Check this node's copy of a task against its disk, because a member asks for that."""
     require_member(request)
     await request.app[TASK_FILES].check_copy(request.match_info["id"])
     return json_response({"message": "checked"})
@@ -218,13 +231,14 @@ async def check_copy(request: web.Request) -> web.Response:
 
 @routes.post(paths.PEER_CHECK_SHARED)
 async def check_shared(request: web.Request) -> web.Response:
+    """Check this node's copies of the files that the download folder `id` also has, because a member asks for that."""
     require_member(request)
     await request.app[TASK_FILES].check_shared(request.match_info["id"])
     return json_response({"message": "checked"})
 
 
 def _parse_ref(request: web.Request) -> FilesRef:
-    """Return the files that a member asks for."""
+    """Return which files of which task the request names. Raises `Forbidden` unless it comes from a member."""
     require_member(request)
     if (kind := request.query.get("kind")) not in list(FilesKind):
         raise InvalidInput("peer.kind", field="kind")
@@ -254,15 +268,17 @@ def require_member(request: web.Request) -> None:
 
 
 async def refuse_strangers(request: web.Request) -> None:
-    """Raise `Forbidden` for a client that is no member, if it is on another machine while this node is private, or if it uses
-    the nodes' TLS for anything but joining."""
+    """Refuse a request that only a member of this cluster may make.
+
+    A client that is no member gets `Forbidden` if it is on another machine while this node is private, or if it uses the nodes'
+    TLS for anything but joining. A member that has moved to another cluster gets `NotReady`.
+    """
     private = await request.app[SERVICES].home_networks.is_private()
     if is_from_member(request):
-        # A member that has moved may act for strangers now. It can only find this node, so that one can follow the other.
-        has_moved = request.headers.get(paths.PEER_CLUSTER, "") not in (
-            "",
-            request.app[SERVICES].local_node.cluster_fingerprint,
-        )
+        # A member that has moved to another cluster may act for strangers now. It may only look for this node, so that one of
+        # the two can follow the other.
+        senders_cluster = request.headers.get(paths.PEER_CLUSTER, "")
+        has_moved = senders_cluster not in ("", request.app[SERVICES].local_node.cluster_fingerprint)
         if has_moved and request.path not in (paths.PEER_NODES, paths.PEER_LOCATION):
             raise NotReady("peer.other_cluster")
         return

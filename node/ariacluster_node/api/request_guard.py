@@ -16,17 +16,15 @@ from ariacluster_node.api.services import SERVICES
 log = structlog.get_logger()
 
 WEBSOCKET_HEADERS = ("Upgrade", "Connection", "Sec-WebSocket-Key", "Sec-WebSocket-Version")
-"""aiohttp fails with an internal error if they are not ASCII."""
+"""The headers of a WebSocket handshake. They must be ASCII, or aiohttp fails with an internal error."""
 
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 
 
 class RequestGuard:
-    """Check each request before its handler runs.
+    """Checks the network, port, `Host` and `Origin` of each request before its handler runs.
 
-    `admission`: networks to accept requests from. `rpc_port`: the port that serves only aria2's RPC; 0 for none.
-    `has_rpc_secret`: pages of any website may call the RPC, because each call needs the secret. The same holds
-    in a locked cluster.
+    `hosts` has the names of this machine, and `admission` the networks to accept requests from.
     """
 
     def __init__(
@@ -40,10 +38,16 @@ class RequestGuard:
         self._hosts = hosts or host_check.KnownHosts()
         self._admission = admission or Admission()
         self.rpc_port = rpc_port
+        """The port that serves only aria2's RPC; 0 for none."""
         self.has_rpc_secret = has_rpc_secret
+        """Whether each RPC call needs a secret. Pages of any website may then call the RPC, as in a locked cluster."""
 
     def check(self, request: web.Request) -> None:
-        """Raise `Forbidden`, `NotFound` or, for a compressed body, `UnsupportedMediaType`."""
+        """Raise an error if the request must not reach its handler.
+
+        That is `Forbidden` for a foreign network, host or origin, and `NotFound` for another path on the RPC's port. Invalid
+        headers raise `InvalidInput`, and a compressed body `UnsupportedMediaType`.
+        """
         is_rpc = request.path in (JSON_RPC, XML_RPC)
         self._check_network(request)
         if not is_rpc:
@@ -62,20 +66,20 @@ class RequestGuard:
             raise Forbidden(reason)
 
     def _check_port(self, request: web.Request) -> None:
+        """Raise `NotFound` if the request has come to the port that serves only aria2's RPC."""
         # A connection that the client has already closed has no address, and may have come to either port.
         address = request.get_extra_info("sockname")
         if self.rpc_port and (not address or address[1] == self.rpc_port):
             raise NotFound("request.path", path=request.path)
 
     def _check_origin(self, request: web.Request, *, is_rpc: bool) -> None:
+        """Raise `Forbidden` if another website, or a download of a node, may have caused the request."""
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
         # A call that needs a secret is safe from DNS rebinding, so its client may use any name, such as that of a container.
         needs_secret = is_rpc and (self.has_rpc_secret or request.app[SERVICES].authenticator.lock is not None)
-        host, fetch_site = (
-            self._host(request, may_be_unknown=needs_secret),
-            request.headers.get("Sec-Fetch-Site", "none"),
-        )
+        host = self._host(request, may_be_unknown=needs_secret)
+        fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if origins := request.headers.getall("Origin", []):
             is_trusted = is_rpc and (needs_secret or self._hosts.is_nearby(origins[0]))
             if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):

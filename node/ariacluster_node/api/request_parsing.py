@@ -25,8 +25,10 @@ MAX_BODY_BYTES = 1024 * 1024
 """Default size limit of a request body; a task with 64 mirrors is far smaller."""
 
 MAX_VALUES = 250_000
-"""Limit of JSON values in a body: 10,000 tasks with all common fields. A size limit is not enough, because the 3
-bytes of `{},` take 400 when they are decoded."""
+"""The most JSON values in a body: enough for 10,000 tasks with all common fields.
+
+A size limit is not enough, because the 3 bytes of `{},` take 400 when they are decoded.
+"""
 
 BODY_TIMEOUT_S = 60.0
 """Time limit for receiving a body; the largest takes half of that over a poor wireless link."""
@@ -41,6 +43,7 @@ def check_query(request: web.Request, *names: str) -> None:
 
 
 def bool_param(request: web.Request, name: str) -> bool:
+    """Return a query parameter that must be `true` or `false`; False if it is missing. Raises `InvalidInput`."""
     text = request.query.get(name, "false")
     if text not in ("true", "false"):
         raise InvalidInput("request.flag", field=name)
@@ -48,6 +51,7 @@ def bool_param(request: web.Request, name: str) -> bool:
 
 
 def split_commas(text: str | None) -> list[str]:
+    """Return the non-empty items of a comma-separated query parameter, which may be missing."""
     return [item for item in (text or "").split(",") if item]
 
 
@@ -121,6 +125,10 @@ def count_values(body: bytes) -> int:
 
 
 async def read_body(request: web.Request, max_bytes: int) -> bytes:
+    """Return the body of a request, and count it against the client's memory quota.
+
+    Raises `PayloadTooLarge` above `max_bytes`, `RequestTimeout` after `BODY_TIMEOUT_S`, and `Overloaded` at the quota.
+    """
     too_large = PayloadTooLarge("request.too_large", most=max_bytes)
     if (request.content_length or 0) > max_bytes:
         raise too_large

@@ -28,6 +28,7 @@ _ERROR_PAGE_POLICY = f"{SECURITY_HEADERS['Content-Security-Policy']}; style-src 
 
 
 def error_response(error: AriaClusterError) -> web.Response:
+    """Return an error as a problem document (RFC 9457) with the error's HTTP status."""
     headers = {401: {"WWW-Authenticate": "Bearer"}, 503: {"Retry-After": "1"}}.get(error.status)
     body = msgspec.json.encode(problem_of(error))
     return web.Response(body=body, status=error.status, content_type=CONTENT_TYPE, headers=headers)
@@ -36,7 +37,8 @@ def error_response(error: AriaClusterError) -> web.Response:
 def share_error_page(request: web.Request, error: AriaClusterError) -> web.Response:
     """Return a page that says, in the browser's language, why a share link doesn't work."""
     language = choose_language("", request.headers.get("Accept-Language", ""))
-    heading, text = (escape(to_text(one, language)) for one in ("file_error.heading", error.message))
+    heading = escape(to_text("file_error.heading", language))
+    text = escape(to_text(error.message, language))
     return web.Response(
         text=_ERROR_PAGE.format(language=language, heading=heading, text=text),
         status=error.status,
@@ -53,7 +55,7 @@ def json_response(value: object, *, status: int = 200, headers: dict[str, str] |
 
 
 def read_response(services: Services, value: object, headers: Mapping[str, str] | None = None) -> web.Response:
-    """Return a response from this node's copy, with a header that says whether it may be stale."""
+    """Return a value from this node's copy of the state as JSON, with a header that says whether it may be stale."""
     stale = services.possibly_stale or services.replica.stale
     return json_response(value, headers={**(headers or {}), paths.STALE: "true" if stale else "false"})
 

@@ -68,7 +68,7 @@ class Services:
     authenticator: Authenticator
     lock: LockService
     owner_token: str
-    """See `routes.OWNER_TOKEN`."""
+    """The secret that proves that a request comes from the node's own user; see `routes.OWNER_TOKEN`."""
     possibly_stale: bool = False
     """True if this node could not confirm in time that its copy has all committed writes."""
 
@@ -98,8 +98,8 @@ async def read_services(request: web.Request) -> Services:
 async def write_services(request: web.Request, *, fall_back: bool = False) -> Services:
     """Return the services for a write that depends on the current state, for example on a task just added at another node.
 
-    Raises the same errors as the write if this node's copy can't be brought up to date. `fall_back`: a standalone node
-    may make this write to its own tasks.
+    Raises the same errors as the write if this node's copy can't be brought up to date. With `fall_back`, a standalone node may
+    make the write to its own tasks instead.
     """
     services = request.app[SERVICES]
     await services.replica.sync_for_write(fall_back=fall_back)

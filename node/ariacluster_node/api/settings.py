@@ -1,4 +1,4 @@
-"""Cluster-wide settings."""
+"""Handlers that show and change the cluster's settings, and test its notifications."""
 
 from aiohttp import web
 
@@ -17,6 +17,7 @@ routes = Routes()
 
 @routes.operation("get", paths.SETTINGS, "Get the cluster settings", ClusterSettings)
 async def show(request: web.Request) -> web.Response:
+    """Return the cluster's settings, without the values of their secrets."""
     services = await read_services(request)
     return read_response(services, services.settings.show())
 
@@ -31,6 +32,7 @@ async def show(request: web.Request) -> web.Response:
     errors=(Conflict,),
 )
 async def change(request: web.Request) -> web.Response:
+    """Change the settings that the body names, and return all settings."""
     patch = await parse_body(request, SettingsPatch)
     services = await write_services(request)
     return json_response(await services.settings.change(patch))
@@ -38,6 +40,7 @@ async def change(request: web.Request) -> web.Response:
 
 @routes.operation("post", paths.NOTIFICATIONS_TEST, "Send a test notification", dict[str, str], errors=(Conflict,))
 async def send_test_notification(request: web.Request) -> web.Response:
+    """Send a test message to the targets in the setting `notify`."""
     services = await write_services(request)
     await services.notifications.send_test()
     return json_response({"message": to_text("notify.sent")})

@@ -61,8 +61,13 @@ from ariacluster_node.tasks.bulk_actions import refuse_blank_filter
 routes = Routes()
 
 ANY_TASK = paths.TASK.replace("{id}", "{id:(?!(?:batch|bulk|import)$)[^{}/]+}")
+"""The router's pattern for a task's path.
+
+It excludes fixed paths such as `/tasks/batch`, so that a wrong method there gets 405 and names the right one.
+"""
+
 ANY_TASK_ACTION = paths.TASK_ACTION.replace("{action}", "{action:(?!(?:live|files|archive|share|copy)$)[^{}/]+}")
-"""Patterns that exclude fixed paths such as `/tasks/batch`, so that a wrong method gets 405 with the right one."""
+"""The router's pattern for an action on a task. Like `ANY_TASK`, it excludes the paths that have their own routes."""
 
 MAX_KEY_CHARS = 255
 
@@ -92,6 +97,7 @@ EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority":
     "get", paths.STATUS, "Get the status of the cluster", cluster_resources.StatusResource, scope="downloads"
 )
 async def status(request: web.Request) -> web.Response:
+    """Return the overview of the cluster: its nodes, task counts, speeds and problems."""
     services = await read_services(request)
     return read_response(services, services.cluster_status.status())
 
@@ -111,6 +117,7 @@ async def status(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def submit(request: web.Request) -> web.Response:
+    """Add one task. The status is 201, or 202 if only this node has stored it because it has no leader."""
     services = request.app[SERVICES]
     create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT_BYTES)
     task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=has_owner_header(request))
@@ -131,6 +138,7 @@ async def submit(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def batch(request: web.Request) -> web.Response:
+    """Add many tasks, and return the id or the error of each."""
     async with parse_batch(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
         submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
         return json_response(await submissions.submit_all(body.tasks, key, by_owner=has_owner_header(request)))
@@ -147,6 +155,7 @@ async def batch(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def import_list(request: web.Request) -> web.Response:
+    """Add the tasks in a text with links, and return the id or the error of each, with its line."""
     async with parse_batch(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
         return json_response(await request.app[SERVICES].submissions.import_list(body, _idempotency_key(request)))
 
@@ -161,6 +170,7 @@ async def import_list(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def bulk(request: web.Request) -> web.Response:
+    """Apply one action to all tasks that match a filter. It runs to its end even if the client disconnects."""
     async with parse_batch(request, BulkRequest, check=refuse_blank_filter) as body:
         services = await write_services(request, fall_back=True)
         if body.action == "move":
@@ -204,6 +214,7 @@ async def bulk(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def list_tasks(request: web.Request) -> web.Response:
+    """Return one page of the tasks that match the query, with the total count and the next page in headers."""
     query = request.query
     check_query(request, *TaskFilter.__struct_fields__, "sort", "limit", "cursor", "offset", "fresh")
     services = await read_services(request)
@@ -232,6 +243,7 @@ async def list_tasks(request: web.Request) -> web.Response:
 
 @routes.operation("get", paths.TASK, "Get a task", task_resources.TaskResource, pattern=ANY_TASK, scope="downloads")
 async def show(request: web.Request) -> web.Response:
+    """Return one task with its live progress. A unique prefix of its id is enough."""
     services = await read_services(request)
     return read_response(services, services.task_actions.show(request.match_info["id"]))
 
@@ -245,7 +257,10 @@ async def show(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def live(request: web.Request) -> web.Response:
-    """If another member forwards the request, skip the read barrier: that member has just passed it."""
+    """Return aria2's details of a running download, from the node that runs it.
+
+    A request that another member forwards doesn't wait for the latest writes, because that member has just done so.
+    """
     forwarded = is_from_member(request)
     services = request.app[SERVICES] if forwarded else await read_services(request)
     with client_limits.forwarding(request):
@@ -264,6 +279,7 @@ async def live(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def edit(request: web.Request) -> web.Response:
+    """Change the fields of a task that the body names, and return the task."""
     patch = await parse_body(request, TaskPatch)
     services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.edit(request.match_info["id"], patch))
@@ -280,6 +296,7 @@ async def edit(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def remove(request: web.Request) -> web.Response:
+    """Remove a task from the list. Its finished files are deleted only with `data=true`."""
     data = bool_param(request, "data")
     services = await write_services(request, fall_back=True)
     return json_response({"message": await services.task_actions.remove(request.match_info["id"], data=data)})
@@ -297,6 +314,7 @@ async def remove(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def move(request: web.Request) -> web.Response:
+    """Move a task's partial download or finished files to another node."""
     body = await parse_body(request, MoveRequest)
     services = await write_services(request)
     await services.status_reporter.refresh()
@@ -316,6 +334,7 @@ async def move(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def relink(request: web.Request) -> web.Response:
+    """Give a task new links to the same file, for example after its link has expired."""
     body = await parse_body(request, RelinkRequest)
     services = await write_services(request, fall_back=True)
     by_admin = principal_of(request).scope == "admin"
@@ -331,6 +350,7 @@ async def relink(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def keep(request: web.Request) -> web.Response:
+    """Retry a task that has failed because its file looked like an error page, and accept that file."""
     services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.keep(request.match_info["id"]))
 
@@ -346,6 +366,7 @@ async def keep(request: web.Request) -> web.Response:
     scope="downloads",
 )
 async def trust(request: web.Request) -> web.Response:
+    """Retry a task that has failed for lack of a login, with a new login and the further hosts that may get it."""
     body = await parse_body(request, TrustRequest)
     services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.trust(request.match_info["id"], body))
@@ -357,12 +378,12 @@ SUMMARIES = {
     "verify": "Check all copies of a task's files against their digests",
     "stop-seeding": "Stop seeding a torrent and keep its files",
 }
+"""The OpenAPI summaries of those task actions for which "Pause a task" and the like would not say enough."""
 
+# `run_action` serves all these actions with one route, but the OpenAPI document describes each by itself.
 for action in paths.TASK_ACTIONS:
-    path, summary = (
-        paths.TASK_ACTION.replace("{action}", action),
-        SUMMARIES.get(action, f"{action.capitalize()} a task"),
-    )
+    path = paths.TASK_ACTION.replace("{action}", action)
+    summary = SUMMARIES.get(action, f"{action.capitalize()} a task")
     routes.operations.append(
         Operation("post", path, summary, task_resources.TaskResource, errors=(InvalidTransition,), scope="downloads")
     )
@@ -371,13 +392,16 @@ for action in paths.TASK_ACTIONS:
 @routes.post(ANY_TASK_ACTION)
 @needs("downloads")
 async def run_action(request: web.Request) -> web.Response:
+    """Run one of `TASK_ACTIONS`, such as `pause`, on a task, and return the task."""
     services = await write_services(request, fall_back=True)
     if request.match_info["action"] in ("pause", "cancel"):
-        await services.status_reporter.refresh()  # the response comes before the checkpoint of the task's node
+        # The response needs the latest reported progress, because the task's node records its checkpoint only later.
+        await services.status_reporter.refresh()
     return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
 
 
 def _idempotency_key(request: web.Request) -> str | None:
+    """Return the request's header `Idempotency-Key`, or None. Raises `InvalidInput` if it is malformed."""
     key = request.headers.get(paths.IDEMPOTENCY_KEY)
     if key is not None and not (1 <= len(key) <= MAX_KEY_CHARS and key.isascii() and key.isprintable()):
         raise InvalidInput("request.key", most=MAX_KEY_CHARS, field=paths.IDEMPOTENCY_KEY)

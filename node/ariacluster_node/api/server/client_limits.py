@@ -38,16 +38,19 @@ MAX_CONNECTIONS = 1_500
 """Limit of open connections. Files and the node's other sockets need file descriptors, too."""
 
 MAX_CLIENT_CONNECTIONS = 300
-"""Connections of one client. Browsers open about six."""
+"""The most open connections of one client. Browsers open about six."""
 
 MAX_SILENT_CONNECTIONS = 256
-"""Connections that have sent no request yet. Honest clients do so at once; the client with the most loses its oldest."""
+"""The most connections that have sent no request yet.
+
+Honest clients send one at once. Above the limit, the client with the most such connections loses its oldest.
+"""
 
 MAX_HEADER_BYTES = 32 * 1024
-"""Size of one header. A browser also sends the cookies of all other programs on the host, whatever their port."""
+"""The size limit of one header. A browser also sends the cookies of all other programs on the host, whatever their port."""
 
 MAX_HEADERS = 64
-"""Headers of a request. A browser behind a reverse proxy sends about 30."""
+"""The most headers of one request. A browser behind a reverse proxy sends about 30."""
 
 REQUEST_TIMEOUT_S = 10.0
 """Time limit for the TLS handshake and the headers of the first request."""
@@ -59,41 +62,53 @@ KEEPALIVE_S = 60.0
 """Time for which an idle connection stays open for another request."""
 
 UNUSED_S = 5.0
-"""Idle time after which a client at its limit loses a connection for a new one. Earlier, a request may be on its way."""
+"""The idle time after which a client at its limit loses an old connection to make room for its new one.
+
+Before that time, a request may be on its way.
+"""
 
 SWEEP_INTERVAL_S = 2.0
 """Interval at which the time limits are checked."""
 
 SMALL_INPUT_BYTES = 64 * 1024
-"""A connection that holds no more than this is never closed for the memory that others take."""
+"""The buffered input that any connection may hold, even if other connections have used up the memory quota."""
 
 FRAMING_BYTES = 64
-"""Allowance for input that no handler sees, such as line ends, frame headers and pings: per message, and per sweep."""
+"""The bytes of input that are written off for each message, and at each sweep, because no handler sees them.
+
+Examples are line ends, frame headers and pings.
+"""
 
 BACKLOG = 512
 
 MAX_STREAMS = 64
-"""Event streams and RPC WebSockets of one client. A web app needs one for all its users."""
+"""The most event streams and RPC WebSockets of one client. A web app needs one for all its users."""
 
 MAX_CLIENT_BODY_BYTES = 64 * 1024 * 1024
-"""Request and response bodies of one client that are in memory. The largest body has half of that."""
+"""The most bytes of request and response bodies that one client may have in memory: twice the largest body."""
 
 MAX_ALL_BODY_BYTES = 4 * MAX_CLIENT_BODY_BYTES
 
 SMALL_RESPONSE_BYTES = 128 * 1024
-"""Smaller responses are not counted: the limit of connections is enough for them."""
+"""The size up to which a response doesn't count against the memory quota. The limit of connections is enough for those."""
 
 MAX_FORWARDED_REQUESTS = 160
-"""Requests of one client that wait for another node. A web app needs them for all its users."""
+"""The most requests of one client that wait for another node. A web app needs them for all its users."""
 
 MAX_ALL_FORWARDED_REQUESTS = 256
-"""The other node counts them all as one client. This leaves some of `MAX_CLIENT_CONNECTIONS` for heartbeats and copies."""
+"""The most requests of all clients together that wait for another node.
+
+That node counts them all as one client, so this leaves some of `MAX_CLIENT_CONNECTIONS` for status reports and copies.
+"""
 
 MAX_CONCURRENT_BATCHES = 3
-"""Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
+"""The most batches, imports and bulk actions that one client runs at a time; further ones wait.
+
+A body of 30 kB may take 10 MB of memory and half a second.
+"""
 
 MAX_THREADS = 1
-"""Threads that parse for one client; further work waits, because disk access needs the same few threads."""
+"""The most threads that parse input for one client. Further work waits, because disk access needs the same few threads."""
 
 STREAMS = web.AppKey("streams", Quota)
 BODIES = web.AppKey("bodies", Quota)
@@ -110,12 +125,13 @@ _CONNECTION: "web.RequestKey[Connection]" = web.RequestKey("connection")
 
 
 class Listener(NamedTuple):
-    """A listening socket with one kind of TLS. `certificate`: it serves only HTTPS, and no client is a member. `peer_tls`: it
-    serves plain HTTP to clients, and TLS to other nodes."""
+    """A listening socket, with at most one kind of TLS."""
 
     socket: socket.socket
     certificate: ServerCertificate | None = None
+    """If set, the socket serves only HTTPS with this certificate, and no client counts as a member."""
     peer_tls: PeerTls | None = None
+    """If set, the socket serves plain HTTP to clients, and mutual TLS to other nodes."""
 
 
 @asynccontextmanager
@@ -147,7 +163,8 @@ async def running_server(
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
         stack.callback(limiter.close_silent)  # aiohttp knows a connection only from its first byte
-        for listener in (one if isinstance(one, Listener) else Listener(one) for one in listeners):
+        for given in listeners:
+            listener = given if isinstance(given, Listener) else Listener(given)
             server = await loop.create_server(partial(limiter, listener), sock=listener.socket, backlog=BACKLOG)
             stack.callback(server.close)
             if listener.peer_tls is not None:
@@ -174,6 +191,7 @@ def set_authorized(request: web.Request, authorized: bool) -> None:
 
 
 def is_authorized(request: web.Request) -> bool:
+    """Return whether `set_authorized` has recorded that the sender has a valid credential, or needs none."""
     return _AUTHORIZED in request and request[_AUTHORIZED]
 
 
@@ -181,6 +199,7 @@ def is_authorized(request: web.Request) -> bool:
 
 
 def add_to(app: web.Application) -> None:
+    """Create the application's quotas for streams, bodies, forwarded requests, batches and threads."""
     app[STREAMS] = Quota(MAX_STREAMS)
     app[BODIES] = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
     app[FORWARDED_REQUESTS] = Quota(MAX_FORWARDED_REQUESTS, MAX_ALL_FORWARDED_REQUESTS)
@@ -192,7 +211,7 @@ def add_to(app: web.Application) -> None:
 
 
 def thread_of(request: web.Request) -> AbstractAsyncContextManager[None]:
-    """Wait until the client may use a thread, and count it while the block runs."""
+    """Return a context manager that waits until the request's client may use a thread, and holds that slot."""
     return request.app[THREADS if is_authorized(request) else ANONYMOUS_THREADS].slot_for(request.remote)
 
 
@@ -201,17 +220,17 @@ def _body_quota(request: web.Request) -> Quota:
 
 
 def stream_of(request: web.Request) -> AbstractContextManager[None]:
-    """Count a stream while the block runs. Raises `Overloaded`."""
+    """Return a context manager that counts one open stream for the request's client. Raises `Overloaded` at the limit."""
     return request.app[STREAMS].holding(request.remote, message("request.many_streams", n=MAX_STREAMS))
 
 
 def forwarding(request: web.Request) -> AbstractContextManager[None]:
-    """Count a request that may be passed on to another node while the block runs. Raises `Overloaded`."""
+    """Return a context manager that counts a request that may wait for another node. Raises `Overloaded` at the limit."""
     return request.app[FORWARDED_REQUESTS].holding(request.remote, "request.many_requests")
 
 
 def take_body(request: web.Request, length: int) -> None:
-    """Count received bytes until `release_body`. Raises `Overloaded`."""
+    """Count received bytes against the client's memory quota until `release_body`. Raises `Overloaded` at the limit."""
     quota, taken = _body_quota(request), request.setdefault(_BODY_BYTES, Counter())
     taken[quota] += length
     # Logins and RPC calls have their credential in the body, so strangers must not keep those from being read.
@@ -221,8 +240,10 @@ def take_body(request: web.Request, length: int) -> None:
 
 
 async def send_counted(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-    """Send a large response now, so that it counts until the client has read it. Raises `Overloaded`, but only for a GET: the
-    client of a write must learn its result."""
+    """Send a large response at once, and count it against the client's memory quota until the client has read it.
+
+    Raises `Overloaded` at the limit, but only for a GET: the client of a write must learn its result.
+    """
     if not response.prepared and (length := response.content_length or 0) > SMALL_RESPONSE_BYTES:
         quota = _body_quota(request)
         fits = quota.take(request.remote, length)
@@ -265,7 +286,10 @@ async def messages(request: web.Request, socket: web.WebSocketResponse) -> Async
 
 
 def take_over(request: web.Request) -> asyncio.StreamReader:
-    """Return all that the client sends from now on, unparsed. The connection pauses while nobody reads it."""
+    """Take a connection away from aiohttp, and return a reader for all bytes that the client sends from now on.
+
+    The connection pauses while nobody reads from it.
+    """
     if request.transport is None:
         raise ConnectionResetError
     reader = request[_CONNECTION].tunnel = asyncio.StreamReader()
@@ -277,7 +301,7 @@ def take_over(request: web.Request) -> asyncio.StreamReader:
 
 
 class Connection(asyncio.Protocol):
-    """Forward everything to aiohttp's protocol, decrypted if necessary, and record what `ConnectionLimiter` needs."""
+    """One client's connection: it passes the input to aiohttp, decrypted if necessary, and keeps the limiter informed."""
 
     def __init__(self, limiter: "ConnectionLimiter", handler: web.RequestHandler, listener: Listener) -> None:
         self._limiter = limiter
@@ -290,14 +314,19 @@ class Connection(asyncio.Protocol):
         self._buffered = 0
         self.address = ""
         self.is_authorized = False
-        """Follows the latest request, because a proxy uses one connection for several visitors."""
+        """Whether the latest request had a valid credential.
+
+        That can change, because a proxy shares one connection among visitors.
+        """
         self.requests = 0
-        """Requests in progress."""
+        """The number of requests in progress."""
         self.held = 0
-        """Received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages. Bodies
-        are counted by `take_body`."""
+        """The received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages.
+
+        Bodies are counted by `take_body` instead.
+        """
         self.tunnel: asyncio.StreamReader | None = None
-        """Gets the input instead of aiohttp, after `take_over`."""
+        """The reader that gets the input instead of aiohttp, after `take_over`."""
         self._body: StreamReader | None = None
         self._body_bytes = 0
 
@@ -329,6 +358,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def uses_peer_tls(self) -> bool:
+        """Whether the client speaks the TLS between nodes, with or without a certificate."""
         return self._tls is not None and self._listener.peer_tls is not None
 
     @property
@@ -338,18 +368,19 @@ class Connection(asyncio.Protocol):
 
     @property
     def member(self) -> str | None:
-        """The id of the member that has this certificate now."""
+        """The id of the member that has presented its certificate on this connection; None for any other client."""
         return self._listener.peer_tls.member_of(self.certificate) if self._listener.peer_tls else None
 
     def count(self, length: int) -> None:
-        """Add to the bytes that are held; negative once they are handled."""
+        """Add received bytes to `held`, or subtract handled ones with a negative `length`. Bytes of the body don't count."""
         body_bytes = self._body.total_bytes if self._body else 0
-        length, self._body_bytes = length - (body_bytes - self._body_bytes), body_bytes
-        self._limiter.hold(self._handler, length)
+        new_body_bytes = body_bytes - self._body_bytes
+        self._body_bytes = body_bytes
+        self._limiter.hold(self._handler, length - new_body_bytes)
 
     @contextmanager
     def serving(self, request: web.BaseRequest) -> Iterator[None]:
-        """Count a request while the block runs."""
+        """Count a request as in progress while the block runs. Afterwards, its headers no longer count as held."""
         self.requests += 1
         self.is_authorized, self.used_at = False, asyncio.get_running_loop().time()
         self._body, self._body_bytes = request.content if request.body_exists else None, 0
@@ -384,20 +415,23 @@ class Connection(asyncio.Protocol):
         return now - self._stuck_since > WRITE_TIMEOUT_S
 
     def abort(self) -> None:
+        """Close the connection at once, and discard unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
 
 class ConnectionLimiter:
-    """Create the connections of `server`, and close some when there are too many."""
+    """The protocol factory for an aiohttp server that closes connections when a client or all together exceed a limit."""
 
     def __init__(self, server: web.Server, share: float = 1.0) -> None:
         self._server = server
         self._next_handler = server.request_handler
+        # `AppRunner` creates the server with its handler, so the handler can only be wrapped afterwards.
         server.request_handler = self._handle
         self._max_connections = share * min(MAX_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
         self._connections: dict[web.RequestHandler, Connection] = {}
-        self._silent: dict[web.RequestHandler, Connection] = {}  # no request yet
+        self._silent: dict[web.RequestHandler, Connection] = {}
+        """The connections that have sent no request yet."""
         self._connection_quota = Quota(MAX_CLIENT_CONNECTIONS)
         self._memory_quota = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
 
@@ -407,9 +441,11 @@ class ConnectionLimiter:
 
     @property
     def connections(self) -> int:
+        """The number of open connections."""
         return len(self._connections)
 
     def opened(self, handler: web.RequestHandler, connection: Connection) -> None:
+        """Register a new connection. If that exceeds a limit, close another connection, or else the new one."""
         self._connections[handler] = self._silent[handler] = connection
         if not self._connection_quota.take(connection.address):
             unused = self._idle(connection.opened_at - UNUSED_S)
@@ -423,7 +459,10 @@ class ConnectionLimiter:
             self._abort(oldest_of_greediest(dict(self._idle(connection.opened_at)) or addresses))
 
     def _oldest_anonymous(self, rival: Connection, min_held: int = 0) -> web.RequestHandler | None:
-        """Return the connection of the same client that gives way to `rival`, among those that hold `min_held` bytes."""
+        """Return the least recently used connection without a credential from the same address as `rival`, if there is one.
+
+        Only connections that hold at least `min_held` bytes count.
+        """
         candidates = (
             handler
             for handler, known in self._connections.items()
@@ -435,22 +474,27 @@ class ConnectionLimiter:
         return min(candidates, key=lambda handler: self._connections[handler].used_at, default=None)
 
     def _idle(self, since: float) -> Iterator[tuple[web.RequestHandler, str]]:
-        """Yield the connections whose last request had ended by then, with their addresses, the oldest first."""
+        """Yield the connections that have been idle since the loop time `since`, with their addresses, the oldest first."""
         for handler, connection in self._connections.items():
             if not connection.requests and handler not in self._silent and connection.used_at <= since:
                 yield handler, connection.address
 
     def hold(self, handler: web.RequestHandler, length: int) -> None:
-        """Add to the bytes that a connection holds, and close it or anonymous ones if its client has too many."""
+        """Add to the bytes that a connection holds in memory, and enforce the memory quota.
+
+        Above the quota, the client's connections without a credential are closed first, and then this connection.
+        """
         if (connection := self._connections.get(handler)) is not None:
             length = max(length, -connection.held)
             connection.held += length
             self._memory_quota.take(connection.address, length)
             if length > 0 and connection.held > SMALL_INPUT_BYTES:
+                # Taking 0 only asks whether the client is within its quota.
                 while handler in self._connections and not self._memory_quota.take(connection.address, 0):
                     self._abort(self._oldest_anonymous(connection, SMALL_INPUT_BYTES) or handler)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Pass a request on to aiohttp's handler, and let the application find its `Connection`."""
         connection = self._connections.get(request.protocol)
         self._silent.pop(request.protocol, None)
         if connection is None:  # closed while its request was parsed, so nobody knows any more who sent it
@@ -460,6 +504,7 @@ class ConnectionLimiter:
             return await self._next_handler(request)
 
     def closed(self, handler: web.RequestHandler) -> None:
+        """Forget a connection, and give back its share of the quotas."""
         self._silent.pop(handler, None)
         if (connection := self._connections.pop(handler, None)) is not None:
             self._connection_quota.release(connection.address)

@@ -12,13 +12,13 @@ from ariacluster.domain.errors import ConfigError
 from ariacluster_node.api.server.tls_transport import HANDSHAKE_RECORD, TlsTransport
 
 RELOAD_TIMEOUT_S = 1.0
-"""A connection waits this long for a slow disk, and then gets the previous certificate."""
+"""How long a new connection waits for the certificate's files on a slow disk. It then gets the previous certificate."""
 
 
 class ServerCertificate:
-    """A certificate chain and its key, as PEM files. Call `load` first.
+    """The HTTPS certificate chain and key from the user's PEM files, which are loaded again when they change.
 
-    `warn` is called once, with a sentence, when the files become unusable.
+    Call `load` first; it sets `context`. `warn` is called once, with a sentence, when the files become unusable.
     """
 
     def __init__(self, cert_file: Path, key_file: Path, warn: Callable[[str], object]) -> None:
@@ -57,8 +57,10 @@ class ServerCertificate:
 
 
 class HttpsProtocol(asyncio.Protocol):
-    """Put TLS in front of the protocol of an HTTP server. That protocol gets the connection before the handshake, so that
-    its limits also apply to clients that never finish one."""
+    """Puts TLS in front of the protocol of an HTTP server.
+
+    The inner protocol gets the connection before the handshake, so that its limits also apply to clients that never finish one.
+    """
 
     def __init__(self, protocol: asyncio.Protocol, certificate: ServerCertificate) -> None:
         self._protocol = protocol
@@ -82,6 +84,7 @@ class HttpsProtocol(asyncio.Protocol):
             self._transport.close()
 
     async def _start_handshake(self, client_hello: bytes) -> None:
+        """Reload the certificate if it has changed, and then go on with the client's first bytes."""
         await self._certificate.refresh()
         if not self._transport.is_closing():
             self._tls.get_extra_info("ssl_object").context = self._certificate.context
@@ -101,7 +104,10 @@ class HttpsProtocol(asyncio.Protocol):
 
 
 def _answer_plain_http(request: bytes) -> bytes:
-    """Redirect a browser to HTTPS: it uses HTTP for an old bookmark, and for an address without a scheme."""
+    """Return the raw response to plain HTTP on the HTTPS port: a redirect if possible, else an error.
+
+    A browser uses HTTP for an old bookmark, and for an address without a scheme.
+    """
     path = re.match(rb"GET (/[!-~]{0,2000}) ", request)
     host = re.search(rb"\r\nHost: ([\w.:\[\]-]{1,260})\r\n", request, re.IGNORECASE)
     head = b"307 Temporary Redirect\r\nLocation: https://" + host[1] + path[1] if host and path else b"400 Bad Request"

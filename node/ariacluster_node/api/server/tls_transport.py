@@ -13,7 +13,10 @@ HANDSHAKE_RECORD = b"\x16"
 """The first byte from a TLS client (RFC 8446, section 5.1). No HTTP request begins with it."""
 
 SLICE_BYTES = 64 * 1024
-"""Bytes that OpenSSL gets at a time. Its buffers never shrink, so an idle connection would keep its largest message."""
+"""The most bytes that OpenSSL gets at a time.
+
+Its buffers never shrink, so an idle connection would keep its largest message.
+"""
 
 
 class TlsTransport(asyncio.Transport):
@@ -29,8 +32,10 @@ class TlsTransport(asyncio.Transport):
         super().__init__({"sslcontext": context, "ssl_object": self._tls})
 
     def decrypt(self, data: bytes) -> bytes:
-        """Return the content of the records that `data` completes. An error or the client's `close_notify` closes the
-        connection."""
+        """Return the plain content of the TLS records that `data` completes, and advance the handshake if necessary.
+
+        An error or the client's `close_notify` closes the connection.
+        """
         parts = []
         try:
             for start in range(0, len(data), SLICE_BYTES):
@@ -41,7 +46,7 @@ class TlsTransport(asyncio.Transport):
                         self._is_established, self.certificate = True, self._tls.getpeercert(binary_form=True)
                     while part := self._tls.read(SLICE_BYTES):
                         parts.append(part)
-                    self.close()
+                    self.close()  # `read` returns nothing, instead of raising, only after the client's `close_notify`.
         except ssl.SSLError:
             self.close()
         self._flush()
@@ -66,6 +71,7 @@ class TlsTransport(asyncio.Transport):
         self._transport.close()
 
     def _flush(self) -> None:
+        """Send the TLS records that OpenSSL has produced, such as those of the handshake."""
         if (records := self._outgoing.read()) and not self.is_closing():
             self._transport.write(records)
 

@@ -1,6 +1,6 @@
 """Serve the web app's port: admit a visitor by address, and forward HTTP and WebSockets to the web app's process.
 
-Nothing is collected here. Each direction reads its next block only when the other side has taken the last one.
+No body is buffered here. Each direction reads its next block only when the other side has taken the last one.
 The web app itself checks `Host`, `Origin` and logins.
 """
 
@@ -24,12 +24,12 @@ from ariacluster_node.api.server import client_limits
 log = structlog.get_logger()
 
 CONNECTION_SHARE = 0.5
-"""The port's limit of connections, relative to that of the API. Each one needs a second socket, to the web app."""
+"""The port's limit of connections, relative to that of the API. Each connection needs a second socket, to the web app."""
 
 BLOCK_BYTES = 256 * 1024
 
 BLANK_TAB_S = 2.0
-"""A browser that has waited this long for the web app to start gets a page that says so."""
+"""How long a browser waits for the web app to start before it gets a page that says so."""
 
 RETRY_S = 3
 """Time after which a browser asks again for a web app that has failed."""
@@ -51,7 +51,8 @@ WAITING_PAGE_POLICY = "script-src 'unsafe-inline'; style-src 'unsafe-inline'; im
 class WebApp(Protocol):
     """The part of `WebAppProcess` that the proxy uses."""
 
-    def in_use(self) -> AbstractAsyncContextManager[str]: ...
+    def in_use(self) -> AbstractAsyncContextManager[str]:
+        """Wait for the web app, yield the path of its socket, and keep it running during the block."""
 
 
 def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awaitable[bool]]) -> web.Application:
@@ -68,7 +69,7 @@ def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awa
         return await _forward_when_started(request, web_app)
 
     async def leave_to_web_app(_: web.Request) -> None:
-        """The web app answers `Expect: 100-continue`, so that it can refuse an upload before it is sent."""
+        """Send no `100 Continue` here. The web app answers `Expect`, so that it can refuse an upload before it is sent."""
 
     app = web.Application()
     app.router.add_route("*", r"/{path:[\s\S]*}", handle, expect_handler=leave_to_web_app)
@@ -76,6 +77,7 @@ def make_app(web_app: WebApp, admission: Admission, is_private: Callable[[], Awa
 
 
 async def _forward_when_started(request: web.Request, web_app: WebApp) -> web.StreamResponse:
+    """Forward a request once the web app runs. Answer with a waiting page or an error if it starts slowly or fails."""
     try:
         async with asyncio.timeout(BLANK_TAB_S if _opens_page(request) else None) as start, web_app.in_use() as path:
             start.reschedule(None)
@@ -104,7 +106,10 @@ class _Exchange:
         self._http = h11.Connection(h11.CLIENT)
 
     async def run(self) -> web.StreamResponse:
-        """Raises `OSError` or an error of h11, but only before the response has begun."""
+        """Forward the request, and send the web app's response to the visitor.
+
+        Raises `OSError` or an error of h11, but only before the response has begun.
+        """
         self._send(_forwarded_head(self._request))
         # The web app may answer before it has read the body.
         with _in_background(self._send_body()):
@@ -119,7 +124,7 @@ class _Exchange:
             try:
                 await (self._tunnel(response) if head.status_code == 101 else self._copy_body(response))
             except (OSError, h11.RemoteProtocolError):
-                client_limits.abort_connection(self._request)  # the browser must not take a part for the whole
+                client_limits.abort_connection(self._request)  # The browser must not take a partial body for complete.
             return response
 
     def _send(self, event: h11.Event) -> None:
@@ -141,6 +146,7 @@ class _Exchange:
         return event
 
     async def _receive_head(self) -> h11.Response | h11.InformationalResponse:
+        """Return the status and headers of the web app's response. A `100 Continue` before them is passed on."""
         while isinstance(head := await self._receive(), h11.Response | h11.InformationalResponse):
             if head.status_code != 100:
                 return head
@@ -204,7 +210,10 @@ def _forwarded_head(request: web.Request) -> h11.Request:
 
 
 def _opens_page(request: web.Request) -> bool:
-    """Files are below /ui/. A browser would save such a file, and keep showing the waiting page."""
+    """Return whether a browser asks for a page to show, so that a waiting page can stand in for it.
+
+    Files below /ui/ don't count: a browser would save such a file, and keep showing the waiting page.
+    """
     wants_html = request.headers.get("Accept", "").startswith("text/html")
     return request.method == "GET" and wants_html and not request.path.startswith("/ui/")
 
