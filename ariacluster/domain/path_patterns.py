@@ -19,7 +19,7 @@ from ariacluster.domain.listing import REST, Skipped, SkippedEntry
 from ariacluster.domain.task_spec import GroupSpec, Selection
 
 MAX_CHARS = 16_000
-"""Limit of all patterns together, because they are stored in one task."""
+"""The most characters of all patterns of a group together, because they are stored in one task."""
 
 MAX_SELECTIONS = 16
 """The most pairs of `include` and `exclude` in one group, because each path of a listing is compared with all of them."""

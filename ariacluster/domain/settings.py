@@ -35,7 +35,7 @@ MAX_TARGETS = 5
 
 
 class Strategy(StrEnum):
-    """How a node is chosen among those that can run a task."""
+    """How a node is chosen among those that can run a download."""
 
     LEAST_LOADED = "least_loaded"
     ROUND_ROBIN = "round_robin"

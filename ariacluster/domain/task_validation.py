@@ -39,7 +39,10 @@ MAX_PATH_CHARS = 1_024
 MAX_TAGS = 32
 MAX_TAG_CHARS = 128
 MAX_SPEC_BYTES = 24 * 1024
-"""Limit of the encoded task. With its last failures, it must fit into one log entry (32 KB) when clusters merge."""
+"""The size limit of an encoded `TaskSpec`.
+
+With its last failures, a task must fit into one log entry (32 KB) when clusters merge.
+"""
 
 MAX_HEADERS = 64
 MAX_HEADER_CHARS = 16_384

@@ -46,7 +46,10 @@ MAX_FOLDERS = 50_000
 """The most folders in a torrent. aria2 creates all of them at once, and does nothing else meanwhile."""
 
 MAX_EXPANDED_CHARS = 128_000_000
-"""Limit for the paths and links that aria2 makes of a torrent: enough for 100,000 files with five web seeds."""
+"""The most memory, in characters, for the paths and links that aria2 makes of a torrent.
+
+It is enough for 100,000 files with five web seeds.
+"""
 
 _STRING_BYTES = 64
 """Memory that aria2 needs for a path or link besides its text."""

@@ -260,7 +260,7 @@ class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
     skipped: SkippedResource = SkippedResource()
     sync: SyncScheduleResource | None = None
     cache_problem: str = ""
-    """Why programs don't find a model by its name although a keeper has `hf_cache`, and what to do."""
+    """Why programs don't find a model by its name although a node that keeps it has `hf_cache`, and what to do."""
     cache_problem_code: str = ""
     cache_problem_values: Values = {}
 
