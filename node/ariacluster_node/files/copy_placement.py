@@ -1,4 +1,4 @@
-"""Where finished files should end up: compare `deliver_to` and `copies` of a task with the folders that have its files."""
+"""Decide which download folders get a task's files, by comparing its `deliver_to` and `copies` with its copies."""
 
 from collections.abc import Mapping
 
@@ -24,17 +24,19 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.handlers.file_handlers import needs_download
 
 MIN_FOLLOWED_BYTES = 8_000_000
-"""Larger files are copied while they still download. A smaller one is there before that pays."""
+"""Files of at least this size may be copied while they still download. Smaller ones finish too soon for that to help."""
 
 
 SOURCE_ERROR = "copy.source_error"
-"""The message around an error of the sender, which another receiver would get, too."""
+"""The message code that wraps an error of the node that sends a copy. Choosing another receiver would not help."""
 
 
 def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand | Retry]:
-    """Return the next commands for one task. `free`: bytes of disk space by id of the folders whose nodes report no problem.
+    """Return the next commands that bring one task's files to the folders that should have them.
 
-    A lost folder does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
+    `free` has the free disk space in bytes by folder id, for the folders whose nodes report no problem.
+
+    A copy in a lost folder does not count, so it is replaced. If the folder returns, the extra copy stays.
     """
     if has_nothing_to_deliver(task, folders):
         return [FinishDelivery(task.id)]
@@ -45,6 +47,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     stored = stored_folders(task, folders)
 
     def is_needed(copy: Copy) -> bool:
+        """Return whether the job of this copy should go on."""
         if task.state in INACTIVE or copy.folder not in folders:
             return False
         if task.result is None and copy.folder in stored:
@@ -55,8 +58,8 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
             return _needs_more(task, stored)
         return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
 
-    if canceled := [CancelCopy(task.id, one.folder, one.job) for one in task.copies if one.job and not is_needed(one)]:
-        return [*canceled]
+    if needless := [copy for copy in task.copies if copy.job and not is_needed(copy)]:
+        return [CancelCopy(task.id, copy.folder, copy.job) for copy in needless]
     follows = task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
     if task.state in INACTIVE or not (task.result or follows):
         return []
@@ -69,7 +72,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
 
 
 def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand | Retry]:
-    """Like `plan`. The keepers are chosen before the download, and get the files while it runs."""
+    """Return the next commands for a group. Its keepers are chosen before the download, and get the files while it runs."""
     if group.state is TaskState.CANCELED:
         return []
     if group.state is TaskState.DELIVERING and _is_stranded(group, folders):
@@ -92,12 +95,15 @@ def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[
 
 
 def _needs_more(task: Task, stored: set[str]) -> bool:
-    """Return whether `copies` asks for more than the folders that have the files."""
+    """Return whether the task's `copies` asks for more copies than there are folders in `stored`."""
     return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)
 
 
 def _is_stranded(task: Task, folders: Folders) -> bool:
-    """Return whether a folder waits for a group that only lost nodes have, and that another node can download."""
+    """Return whether a group should be downloaded again, because a folder waits for files that only lost nodes have.
+
+    That also needs an available node that may run the group.
+    """
     # A copy or a move waits for the node that has the files, because the server may have others by now.
     is_wanted = any(
         copy.job in (CopyJob.DELIVERY, CopyJob.RULE) and is_awaited_in(copy, folders) for copy in task.copies
@@ -110,10 +116,14 @@ def _is_stranded(task: Task, folders: Folders) -> bool:
 
 
 def folder_to_leave(task: Task, held: list[str], target: Member, source: Member | RemovedMember | None) -> str:
-    """Return the folder that a move empties, by default the first that has `held` the files. Raises `Conflict` if none can."""
+    """Return the folder whose copy a move to `target` deletes: that of `source`, or else the first other one in `held`.
+
+    `held` has the ids of the folders with the task's files. Raises `Conflict` if the move is pointless, or would leave
+    fewer copies than the task asks for.
+    """
     if source is not None and source.folder not in held:
         raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")
-    folder = source.folder if source else next((one for one in held if one != target.folder), "")
+    folder = source.folder if source else next((other for other in held if other != target.folder), "")
     if folder == target.folder or held == [target.folder]:
         raise Conflict("file_error.same_node", node=target.name)
     count = task.spec.copies or 1
@@ -123,7 +133,10 @@ def folder_to_leave(task: Task, held: list[str], target: Member, source: Member 
 
 
 def stored_folders(task: Task, folders: Folders) -> set[str]:
-    """Return the folders that count for `copies`."""
+    """Return the ids of the folders that count for the task's `copies`: those with an intact copy, unless they are lost.
+
+    While a single download runs, its own folder counts. Temporary copies of a group never do.
+    """
     if task.result is None and not task.listing:
         return {member.folder for member in readers_of(task, folders)}
     stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - _non_keepers(task)
@@ -131,8 +144,12 @@ def stored_folders(task: Task, folders: Folders) -> set[str]:
 
 
 def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set[str]) -> list[str]:
-    """Return the folders that get the copies which `copies` still lacks: first those that only need a repair."""
+    """Return the folders that should get a copy because the task has fewer than its `copies` asks for.
+
+    Folders that already have some of the files come first, then those with the most free space.
+    """
     damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
+    # Damaged copies that have lost different files can repair each other.
     may_add_up = len(damaged) > 1 and task.result is not None and task.result.file_count > 1
     has_source = bool(stored) or (task.listing is not None and task.delivery_due)
     if not task.spec.copies or not (has_source or may_add_up):
@@ -158,21 +175,27 @@ def _non_keepers(task: Task) -> set[str]:
 
 
 def _has_own_error(copy: Copy) -> bool:
+    """Return whether the copy has failed because of its own node or disk, and not because of the sender."""
     return bool(copy.error) and not copy.error.startswith(SOURCE_ERROR)
 
 
 def _coming(task: Task, folders: Folders) -> set[str]:
-    """Return the folders that are getting the files, as far as it is up to them."""
+    """Return the folders that are expected to get the files: they have a job, take files, and have no error of their own."""
     healthy = (copy.folder for copy in task.copies if copy.job and not _has_own_error(copy))
     return {folder for folder in healthy if folder in folders and folders[folder].takes_files}
 
 
 def lacks_copies(task: Task, folders: Folders) -> bool:
-    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` doesn't count lost
-    folders, or those that stay drained. A machine that is asleep keeps its copy, or can get one when it wakes."""
+    """Return whether the task has fewer copies than it asks for, even with those that are on their way.
+
+    `copies=all` doesn't need lost folders, or those that stay drained. A machine that is asleep counts as having a copy,
+    because it keeps its files or can get them when it wakes.
+    """
     if task.result is None or task.is_dry_run or not task.spec.copies or task.state in INACTIVE:
         return False
-    asleep = {name for name, one in folders.items() if not one.takes_files and one.members[0].absence == "asleep"}
+    asleep = {
+        name for name, folder in folders.items() if not folder.takes_files and folder.members[0].absence == "asleep"
+    }
     stored = stored_folders(task, folders) | _non_keepers(task)
     stored |= asleep & {copy.folder for copy in copies_with_files(task, folders)}
     expected = stored | asleep | _coming(task, folders)
@@ -183,7 +206,9 @@ def lacks_copies(task: Task, folders: Folders) -> bool:
 
 
 def is_followed(spec: TaskSpec) -> bool:
-    """Return whether copies start before the download is complete. That saves time if several nodes want the file, but not
-    with a torrent, whose pieces arrive in any order."""
+    """Return whether other nodes start to copy the file while it is still downloading.
+
+    That saves time if several nodes want the file. It doesn't work for a torrent, whose pieces arrive in any order.
+    """
     several = spec.copies not in (None, 1, 2) or spec.deliver_to == ALL or "=" in (spec.deliver_to or "")
     return several and not has_document_link(spec)

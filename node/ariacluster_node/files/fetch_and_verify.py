@@ -1,4 +1,4 @@
-"""The work on one task's files in this node's download folder: fetch, check and drop its copy, and report the result."""
+"""Fetch a task's files from other nodes into this node's download folder, check them, and report the result."""
 
 import asyncio
 from collections.abc import Iterator
@@ -48,23 +48,31 @@ from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 log = structlog.get_logger()
 
 MAX_GROUP_ROUNDS = 3
-"""Times that a copy of a group fetches what it lacks. A program that takes its files away must not cause endless transfers."""
+"""How often a copy of a group fetches its missing files before it fails.
+
+Without a limit, a program that keeps taking the files away would cause endless transfers.
+"""
 
 MAX_TRANSFERS = 2
-"""Transfers that fetch at the same time. One doesn't always fill a link; more would only delay each other."""
+"""How many transfers a node receives at a time. One doesn't always fill a link; more would only delay each other."""
 
 
 class _Fetched(NamedTuple):
-    """Files that have arrived in the folder `incoming`: all of `listing`, or those with these `numbers`."""
+    """Files that have arrived from another node, and are not published yet."""
 
     manifest_id: str
     listing: Listing
     incoming: Path
+    """The hidden folder that holds the files."""
     numbers: set[int] | None
+    """For a repair: the numbers of the files that were fetched. None if all files of `listing` were."""
 
 
 class CopyFetcher:
-    """Its caller runs one piece of work per task at a time, except for `check` and `prove`. All raise `AriaClusterError`."""
+    """Fetches, repairs and checks the copies in this node's download folder. The methods raise `AriaClusterError`.
+
+    The caller runs only one method per task at a time, except for `check`.
+    """
 
     def __init__(
         self,
@@ -76,6 +84,7 @@ class CopyFetcher:
         before_report: BeforeReport | None = None,
     ) -> None:
         self.transfers: dict[str, Transfer] = {}
+        """The running transfers of tasks that are not groups, by task id."""
         self._replica = replica
         self._files = files
         self._peers = peers
@@ -85,9 +94,11 @@ class CopyFetcher:
         self.deletion = ProvenDeletion(replica, files, peers, read_page, self._keep_copy)
         self._group_copies: dict[str, GroupCopy] = {}
         self._verified: dict[str, int] = {}
+        """The bytes that each running verification has read, by task id."""
         self._run_for: set[tuple[str, str, int]] = set()
+        """Group id, file name and attempt of each file for which `_run_again` has started a sync."""
         self._unpublished: dict[str, _Fetched] = {}
-        """Kept for the next try, which would otherwise read all bytes again."""
+        """Files that have arrived but could not be published, by task id. Without this, the next try would hash them again."""
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of the transfers and verifications by task id."""
@@ -107,13 +118,17 @@ class CopyFetcher:
         return begun.transfer if begun else None
 
     def is_responsible_for(self, task: Task) -> bool:
+        """Return whether this node works on the task's copy. Of several nodes that share a folder, only one does."""
         folder = self._folders().get(self._files.folder)
         return folder is not None and folder.node_for(task).id == self._replica.node_id
 
     # -- check ----------------------------------------------------------------------------------------------------
 
     async def check(self, task: Task, depth: Depth = Depth.QUICK, **report: Any) -> Findings:
-        """Check the task's copy, and report what the table doesn't know yet. `report`: further fields of `ReportCopy`."""
+        """Check the task's copy in this folder, and report the result to the cluster if it differs from the state.
+
+        The keyword arguments override fields of the `ReportCopy` command.
+        """
         assert task.result is not None
         reread = depth is Depth.FULL
 
@@ -147,7 +162,10 @@ class CopyFetcher:
         await self._replica.propose([report])
 
     async def _report(self, task: Task, findings: Findings, **fields: Any) -> None:
-        """Report the findings about the copy as it is in `task`. The cluster refuses them if that has changed since."""
+        """Report the findings about this folder's copy, unless they match what `task` says. `fields` override the report's.
+
+        The cluster refuses the report if the copy has changed since `task` was read.
+        """
         assert task.result is not None
         copy = task.copy_in(self._files.folder)
         faults = findings.losses if task.listing else findings.faults
@@ -155,24 +173,26 @@ class CopyFetcher:
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
         doubts = (message("copy.in_doubt", name=file.path) for file in findings.files.values() if file.is_doubted)
+        if away:
+            state = CopyState.AWAY
+        elif damage:
+            state = CopyState.DAMAGED
+        else:
+            state = CopyState.STORED
         found = ReportCopy(
             task=task.id,
             folder=self._files.folder,
             manifest=task.result.manifest,
             expected=copy_hash(copy),
-            state=CopyState.AWAY if away else CopyState.DAMAGED if damage else CopyState.STORED,
+            state=state,
             paths=differing_paths(task.result, [file.path for file in findings.files.values()]),
             damage=shorten(damage.message if damage else next(doubts, ""), MAX_MESSAGE_CHARS),
             lost_files=tuple(faults)[:MAX_LOST_FILES],
             error=copy.error if copy else "",
             kept=kept_files([findings.files[number] for number in findings.kept]) if is_keeper_of_group else None,
         )
-        if (
-            copy
-            and not findings.files
-            and (copy.state is CopyState.DROPPING or set(reachable_copies(task, self._folders())) - {copy.folder})
-        ):
-            # It has been dropped, but that report was refused, or went to a cluster that has merged since.
+        if copy and not findings.files and self._may_have_been_dropped(task, copy):
+            # This node has deleted the copy, but its report was refused, or went to a cluster that has merged since.
             found = replace(found, state=CopyState.WANTED, damage="")
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(unchanged_report(task, copy), error=copy.error):
@@ -181,8 +201,12 @@ class CopyFetcher:
                 await self.context.before_report(task, report.state is CopyState.STORED)
             await self._replica.propose([report])
 
+    def _may_have_been_dropped(self, task: Task, copy: Copy) -> bool:
+        """Return whether this node may have deleted the copy on purpose: it was allowed to, or another copy exists."""
+        return copy.state is CopyState.DROPPING or bool(set(reachable_copies(task, self._folders())) - {copy.folder})
+
     async def report_error(self, task_id: str, error: str) -> None:
-        """Show why the job or the deletion of the task's copy has failed."""
+        """Report to the cluster why fetching or deleting the task's copy has failed, so that users see it."""
         task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
         copy = task.copy_in(self._files.folder) if task and self.is_responsible_for(task) else None
         if task and copy and (copy.job or copy.surplus) and copy.error != error:
@@ -191,7 +215,7 @@ class CopyFetcher:
     # -- fetch ----------------------------------------------------------------------------------------------------
 
     async def fetch(self, task: Task, copy: Copy) -> None:
-        """Do the copy's job: get the files that it lacks. Return without them if no node can send them now."""
+        """Fetch and publish the files that the copy lacks, and report its arrival. Do nothing if no node can send them now."""
         if task.listing:
             try:
                 await self._fetch_group(task, copy)
@@ -200,20 +224,23 @@ class CopyFetcher:
             return
         manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
         if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
-            # They have arrived once, whatever the user has done with them since.
+            # The files were published here before. Don't fetch them again: the user may have moved them on purpose.
             await self.check(task, Depth.SURE, arrived=True)
             return
-        # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+        # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
         numbers, depth = None, Depth.SURE if copy.job is CopyJob.RULE else Depth.FULL
         if manifest:
-            if not (findings := await self._files.check(manifest.id)).faults:  # a repair may be tried very often
+            # The quick check comes first, because a repair that can't succeed is retried very often.
+            findings = await self._files.check(manifest.id)
+            if not findings.faults:
                 findings = await self._files.check(manifest.id, depth)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
-            if not (numbers := set(findings.faults)):
+            numbers = set(findings.faults)
+            if not numbers:
                 return
-        if not self._locate(task.id)[1]:
+        if not self._has_senders(task.id):
             return
         incoming = await self._files.incoming_folder(task.id, manifest.dir if manifest else task.spec.dir)
         with closing(Reservation(self._files.account, [incoming], is_copy=True)) as reservation:
@@ -232,30 +259,37 @@ class CopyFetcher:
         manifest = await self._files.add(manifest or new, fetched.listing, numbers, incoming)
         del self._unpublished[task.id]
         log.info("copy arrived", task=task.id)
-        if numbers:  # the other files were checked before the repair, which may have taken hours
+        if numbers:  # Check the other files again, because the repair may have taken hours.
             await self.check(self._current(task.id), depth, arrived=True)
             return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
     async def _clear_other_attempts(self, task: Task) -> None:
-        """Drop the files of attempts that have lost. Otherwise the copy would get a number, and its name be free just after."""
+        """Delete this folder's files of the task's superseded attempts, to free their names for the new copy.
+
+        Otherwise the copy would be saved as `name.1.ext`, and `name.ext` be deleted a moment later.
+        """
         for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id)):
             if task.result and head.id not in (task.result.manifest, *task.kept_manifests):
                 if await self._files.is_staged(task.id):
-                    raise NotReady("file_error.outdated")  # the worker is about to give them up
-                with suppress(AriaClusterError):  # a copy with a number is better than none
+                    raise NotReady("file_error.outdated")  # The worker is about to give up these files.
+                # If the old file can't be deleted, save the copy as `name.1.ext` instead of failing.
+                with suppress(AriaClusterError):
                     await self.deletion.drop_other_attempt(task, head.id)
 
     async def _fetch_group(self, task: Task, copy: Copy) -> None:
+        """Fetch the files that this folder lacks of a group: those of its result, or those published so far while it runs."""
         if task.result is None:
             with self._copying(task) as group_copy:
                 try:
                     await group_copy.follow()
-                except Unavailable as error:  # The downloader's trouble is not this copy's.
-                    raise (NotReady if error.message.startswith(SOURCE_ERROR) else Unavailable)(error.message) from None
+                except Unavailable as error:
+                    # `NotReady` keeps an error of the downloading node from being shown as this copy's error.
+                    kind = NotReady if error.message.startswith(SOURCE_ERROR) else Unavailable
+                    raise kind(error.message) from None
             return
         if copy.state not in INCOMPLETE:
-            # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+            # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             depth = Depth.FULL if copy.job is CopyJob.USER else Depth.SURE
             findings = await self._files.survey(task.id)
             if findings.files and not findings.losses:
@@ -285,7 +319,10 @@ class CopyFetcher:
                 await group_copy.match_result()
 
     async def _run_again(self, group: Task, found: NeedsRun) -> None:
-        """Run the group again for one file. Once must be enough."""
+        """Start a sync of the group, because a file can only come from its server now.
+
+        This is done once per file and attempt. After that, `found` is raised if the group has a result.
+        """
         if (key := (group.id, found.file.name, found.file.attempt)) not in self._run_for:
             await self._replica.change(Sync(group.id, group.spec, spec_hash(group.spec)))
             self._run_for.add(key)
@@ -294,6 +331,7 @@ class CopyFetcher:
 
     @contextmanager
     def _copying(self, group: Task) -> Iterator[GroupCopy]:
+        """Yield a `GroupCopy` whose progress is reported during the block, and release its disk space afterwards."""
         self._group_copies[group.id] = GroupCopy(self.context, group, lambda: self._upstream(group.id))
         try:
             yield self._group_copies[group.id]
@@ -301,7 +339,10 @@ class CopyFetcher:
             self._group_copies.pop(group.id).transfer.space.close()
 
     async def adopt(self, task: Task) -> None:
-        """Make the files of one of `Task.kept_manifests` this folder's copy, if they have the bytes of the task's result."""
+        """Use files that this folder has from another attempt as its copy, if their bytes match the task's result.
+
+        Only the manifests in `Task.kept_manifests` are considered.
+        """
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))
         if (result := task.result) is None or any(head.id == result.manifest for head in heads):
             return
@@ -313,7 +354,7 @@ class CopyFetcher:
             if await self._files.is_staged(task.id) or not (stored := reachable_copies(task, self._folders())):
                 raise NotReady("file_error.outdated")
             listing = await self.deletion.proven_listing(task, stored[0])
-            # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+            # Read the bytes: another copy may be deleted in favor of this one, and a disk can corrupt files silently.
             await self._files.check(head.id, Depth.FULL)
             await self._files.hash(head.id)
             files, faults, _ = await self._files.check(head.id)
@@ -327,6 +368,7 @@ class CopyFetcher:
     async def _fetch(
         self, task_id: str, incoming: Path, numbers: set[int] | None, reservation: Reservation
     ) -> _Fetched:
+        """Transfer the files with these `numbers` (None: all) into the folder `incoming`, unless an earlier try has done so."""
         into = IncomingFiles(incoming, reservation)
         known = self._unpublished.pop(task_id, None)
         if known and (known.incoming, known.numbers) == (incoming, numbers):
@@ -344,19 +386,23 @@ class CopyFetcher:
         except AriaClusterError as error:
             if error is not source.error:
                 raise
-            # A download that is paused or moves has not failed.
-            kind = Unavailable if self._current(task_id).result and self._locate(task_id)[1] else NotReady
+            # `NotReady` shows no error, which is right if the download was only paused or is moving to another node.
+            kind = Unavailable if self._current(task_id).result and self._has_senders(task_id) else NotReady
             raise kind(SOURCE_ERROR, error=error.message) from None
         finally:
             del self.transfers[task_id]
         return _Fetched(source.version, listing, incoming, numbers)
 
     async def discard(self, task_id: str) -> None:
-        """Delete what has arrived for a job that has ended."""
+        """Delete the unpublished files that have arrived for a copy that is no longer wanted."""
         self._unpublished.pop(task_id, None)
         await self._files.discard_incoming(task_id)
 
     async def _still_wanted(self, before: Task, fetched: _Fetched, *, is_new: bool) -> Task:
+        """Return the task as it is now, if the fetched files may still be published here. Otherwise raise an error.
+
+        `before` is the task when the fetch began, and `is_new` says that this folder had no manifest of its result then.
+        """
         task, files = self._current(before.id), fetched.listing.files
         copy, result = task.copy_in(self._files.folder), task.result
         if not (copy and copy.job and result and self.is_responsible_for(task) and task.spec.dir == before.spec.dir):
@@ -369,7 +415,12 @@ class CopyFetcher:
             raise NotFound("failure.copy")
         return task
 
+    def _has_senders(self, task_id: str) -> bool:
+        _, senders = self._locate(task_id)
+        return bool(senders)
+
     def _locate(self, task_id: str) -> tuple[FilesRef, list[Member]]:
+        """Return how other nodes name the task's files, and the nodes with other folders that can send them now."""
         task = self._current(task_id)
         senders = [member for member in senders_of(task, self._folders()) if member.folder != self._files.folder]
         if task.result is None:
@@ -377,20 +428,24 @@ class CopyFetcher:
         return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
 
     def _upstream(self, task_id: str) -> list[Member]:
-        """Return the nodes before this one in the chain. Deliveries come first. Nodes with speed limits hold nobody up,
-        and small files need no chain."""
+        """Return the receivers from which this node can get the task's files in a chain, the nearest first.
+
+        In the chain, deliveries come before other copies. Nodes with speed limits are left out, so that they hold nobody
+        up. Small files need no chain.
+        """
         task, folders = self._current(task_id), self._folders()
-        order = sorted(task.copies, key=lambda copy: (copy.job is not CopyJob.DELIVERY, copy.folder))
+        if size_of(task) < MIN_FOLLOWED_BYTES:
+            return []
         chain: list[Member] = []
-        for copy in order if size_of(task) >= MIN_FOLLOWED_BYTES else ():
+        for copy in sorted(task.copies, key=lambda copy: (copy.job is not CopyJob.DELIVERY, copy.folder)):
             if copy.folder == self._files.folder:
                 break
             if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
-                keeper = folders[copy.folder].node_for(task)
-                is_limited = keeper.limits.download_limit or keeper.limits.upload_limit
-                is_downloader = copy.original or (task.listing is not None and keeper.id == task.node)
+                node = folders[copy.folder].node_for(task)
+                is_limited = node.limits.download_limit or node.limits.upload_limit
+                is_downloader = copy.original or (task.listing is not None and node.id == task.node)
                 if copy.state in (*INCOMPLETE, CopyState.STORED) and not (is_limited or is_downloader or copy.surplus):
-                    chain.insert(0, keeper)
+                    chain.insert(0, node)
         return chain
 
     def _folders(self) -> Folders:

@@ -1,7 +1,7 @@
-"""Make this node's download folder match the table: decide when each task gets its turn, and obey the removals.
+"""Make this node's download folder match the cluster's state: decide when each task's copy is fetched, checked or deleted.
 
-Level-triggered: a task that is noticed is compared with the folder anew, so a lost notice or a restart costs only time. Of the
-nodes that share a folder, one is the keeper of each copy (`Folder.keeper`); all of them obey removals.
+The work is level-triggered: a task that is enqueued is compared with the folder from scratch, so a missed change or a
+restart only costs time. If several nodes share a folder, one of them works on each copy (`Folder.node_for`).
 """
 
 import asyncio
@@ -39,23 +39,23 @@ from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
 log = structlog.get_logger()
 
 INTERVAL_S = 2.0
-"""Seconds between two looks at the folder's marker, and at least between two audits of a copy."""
+"""Seconds between two checks that the folder is mounted, and at least between two routine checks of a copy."""
 
 AUDITED_TASKS_PER_S, AUDITED_FILES_PER_S = 20, 500
-"""This takes about 2 % of a core."""
+"""The rate limits of the routine check that copies are still intact. At these rates, it takes about 2 % of a core."""
 
 REFRESH_S = 2.0
-"""Seconds for which a request waits for a check and its report."""
+"""Seconds for which an API request waits until a copy has been checked and the result reported to the cluster."""
 
 PASS_ON_S = 0.5
-"""Seconds after which a node that waits to pass bytes on looks at its copy again."""
+"""Seconds for which `pass_on` waits for one transfer, before it looks again at where the requested bytes are."""
 
 TASKS_PER_STEP = 200
-"""Tasks that are looked at before others get a turn on the event loop, and that share the fsync of a removal."""
+"""The number of tasks that a loop handles before it yields to the event loop."""
 
 
 class _Lane(Enum):
-    """Kinds of work, which don't wait for each other."""
+    """A kind of work on a copy. Each kind has its own queue and limit, so that slow work doesn't hold up quick work."""
 
     JOB = "fetch for a user"
     RULE = "fetch for `copies`"
@@ -66,20 +66,31 @@ class _Lane(Enum):
 
 
 _FETCHING = {_Lane.JOB: 16, _Lane.RULE: 8, _Lane.SMALL: 8, _Lane.FOLLOW: 64}
+"""The lanes that fetch files, with their limits as in `_WIDTH`."""
+
 _WIDTH = {**_FETCHING, _Lane.VERIFY: 1, _Lane.CHECK: 8}
-"""Tasks at a time. Most that fetch wait for one of `MAX_TRANSFERS`, or for their download."""
+"""How many tasks each lane works on at a time.
+
+The limits for fetching can be high, because most of these tasks only wait: for one of `MAX_TRANSFERS`, or for their
+download.
+"""
 
 
 class _Running(NamedTuple):
-    """`goal`: the work is useless once the task has another one."""
+    """The work that is running for one task."""
 
     lane: _Lane
     goal: object
+    """The result of `_goal_of` when the work began. If that changes, the work is useless and is cancelled."""
     work: asyncio.Task[None]
 
 
 class FolderReconciler:
-    """Runs on every node that has a download folder. `undeleted`: why files of removed tasks are still there, by task id."""
+    """The service that keeps this node's download folder in line with the copies that the cluster's state lists for it.
+
+    It sorts changed tasks into lanes and runs their work, one piece per task at a time. It also runs the `MountWatch`, the
+    `Removals` and the `BackgroundHasher`.
+    """
 
     def __init__(
         self,
@@ -149,7 +160,10 @@ class FolderReconciler:
             self._wake()
 
     def on_staging_deleted(self, task_ids: Iterable[str]) -> None:
-        """Note that the worker is done with these tasks. Usually, the table knows all about their files."""
+        """Enqueue the tasks that may have left unlisted files or open work, after the worker has deleted their staging folders.
+
+        That is rare, because the cluster's state usually lists all files of a task.
+        """
         for task_id in task_ids:
             task = self._replica.state.tasks.get(task_id)
             if task is None or task.attempt > 1 or task.listing or task_id in self._restarted or self._has_work(task):
@@ -160,25 +174,27 @@ class FolderReconciler:
                 self._restarted.discard(task_id)
 
     async def refresh(self, task: Task, timeout: float | None = REFRESH_S) -> None:
-        """Check the task's copy, and let the table know what is wrong with it. After `timeout` seconds, it happens later."""
+        """Check the task's copy in this folder now, and report to the cluster what is wrong with it.
+
+        If that fails or takes more than `timeout` seconds, the task is enqueued instead.
+        """
         copy = task.copy_in(self._files.folder)
-        if (
-            task.result
-            and copy
-            and copy.state not in (*INCOMPLETE, CopyState.DROPPING)
-            and self.fetcher.is_responsible_for(task)
-        ):
+        is_checkable = task.result and copy and copy.state not in (*INCOMPLETE, CopyState.DROPPING)
+        if is_checkable and self.fetcher.is_responsible_for(task):
             try:
                 async with asyncio.timeout(timeout):
                     await self.fetcher.check(task)
             except (AriaClusterError, TimeoutError):
                 self.enqueue([task.id])
             except asyncio.CancelledError:
-                self.enqueue([task.id])  # The check goes on, and makes the next one quick.
+                self.enqueue([task.id])  # Finish the check in the background, so that the next one is quick.
                 raise
 
     async def refresh_all(self, task_ids: list[str]) -> None:
-        """Like `refresh`, for many tasks, but wait for the end. Raises `AriaClusterError`."""
+        """Check the copies of many tasks in this folder, without a timeout, and report what is wrong with them.
+
+        Raises `AriaClusterError` if a check fails, or the cluster has not accepted the report of a fault.
+        """
         faulty: list[str] = []
 
         async def check(task: Task) -> None:
@@ -200,14 +216,15 @@ class FolderReconciler:
                 if suspects:
                     await run_all(*map(check, suspects))
             except BaseException:
-                self.enqueue(task.id for task in suspects)  # the check goes on, and makes the next one quick
+                # Finish the checks in the background, so that the next ones are quick.
+                self.enqueue(task.id for task in suspects)
                 raise
         for task in map(self._replica.state.tasks.get, faulty):
             if task and (copy := task.copy_in(self._files.folder)) and copy.state is CopyState.STORED:
-                raise NotReady("file_error.outdated")  # the report was refused, for example without a leader
+                raise NotReady("file_error.outdated")  # The report was refused, for example without a leader.
 
     async def source(self, ref: FilesRef) -> Source:
-        """Return the files of this folder that another node asks for."""
+        """Return a `Source` for the files of this folder that another node asks for. For a proof, check them first."""
 
         def on_fault() -> None:
             self.enqueue([ref.task_id])
@@ -216,13 +233,17 @@ class FolderReconciler:
             try:
                 await self.fetcher.deletion.prove(ref)
             except BaseException:
-                # If the other node has given up waiting, the check goes on here and makes its next proof quick.
+                # The other node may have timed out. Finish the check in the background, so that its next request is quick.
                 on_fault()
                 raise
         return StoredSource(self._files, ref.version, on_fault, is_suspect=ref.kind is FilesKind.SUSPECT)
 
     async def pass_on(self, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
-        """Return bytes for the next node of a chain, once they have arrived here. That node decides how long it waits."""
+        """Return bytes of a file that this node is still fetching itself, once they have arrived here.
+
+        They go to the next node in a chain of receivers (see `peer_transfers`), which has its own, shorter timeout. Raises
+        `NotFound` after `MAX_PAUSE_S`.
+        """
         deadline = loop_time() + MAX_PAUSE_S
         while (task := self._replica.state.tasks.get(ref.task_id)) and loop_time() < deadline:
             copy, transfer = task.copy_in(self._files.folder), self.fetcher.transfer_of(task.id, number)
@@ -231,7 +252,7 @@ class FolderReconciler:
             if task.listing and transfer is None:
                 with suppress(NotFound):  # The file may have been published already.
                     return await self._files.read(task.id, number, offset, length)
-            # The transfer may begin or end meanwhile.
+            # Wait only briefly, because the transfer may begin or end meanwhile.
             with suppress(TimeoutError, AriaClusterError):
                 async with asyncio.timeout(PASS_ON_S):
                     if transfer:
@@ -239,15 +260,19 @@ class FolderReconciler:
             await asyncio.sleep(PASS_ON_S / 50)
         raise NotFound("failure.copy")
 
-    # -- notice ---------------------------------------------------------------------------------------------------
+    # -- enqueue --------------------------------------------------------------------------------------------------
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if self._started_at is None:
             return
-        if applied is None or applied.members_changed:
-            self._needs_scan, self._members_changed = self._needs_scan or applied is None, True
+        if applied is None:  # The whole state was replaced, so the changes are unknown.
+            self._needs_scan = self._members_changed = True
             self._wake()
-        for before, after in applied.changes if applied else ():
+            return
+        if applied.members_changed:
+            self._members_changed = True
+            self._wake()
+        for before, after in applied.changes:
             if after is None and before and before.attempt:
                 self.removals.on_removed(before)
                 self.enqueue([before.id])
@@ -255,15 +280,17 @@ class FolderReconciler:
                 self._on_changed(before or after, after, is_new=before is None)
 
     def _on_changed(self, before: Task, after: Task, *, is_new: bool) -> None:
+        """React to a change of a task that has copies. For a task that `is_new`, `before` is the same as `after`."""
         folder = self._files.folder
         old, new = before.copy_in(folder), after.copy_in(folder)
         has_new_files = after.result is not None and (is_new or after.result is not before.result)
         if has_new_files and new and after.result and after.result.total_bytes > BLOCK_BYTES:
             self._hasher.on_new_files(after.id, after.result.manifest)
-        if has_new_files and after.attempt > 1:  # a former member may have left a partial file
+        if has_new_files and after.attempt > 1:  # A former member may have left a partial file of an earlier attempt.
             self.removals.wake()
-        # The report of an error must not end the pause that follows it. A retry does.
-        if _situation(before) != _situation(after) or (old and old.error and not (new and new.error)):
+        # Reporting an error changes the task, too, but must not end the delay after that error. A user's retry ends it.
+        is_error_cleared = old and old.error and not (new and new.error)
+        if _situation(before) != _situation(after) or is_error_cleared:
             self._delays.reset(after.id)
         if (has_new_files and (after.attempt > 1 or is_new)) or self._has_work(before) or self._has_work(after):
             self.enqueue([after.id])
@@ -273,6 +300,7 @@ class FolderReconciler:
             self._arrivals.note(before, after, folder, since)
 
     def _has_work(self, task: Task) -> bool:
+        """Return whether the task's copy in this folder has to be fetched, verified or deleted."""
         copy = task.copy_in(self._files.folder)
         return copy is not None and bool(copy.job or copy.verify or copy.surplus or copy.state is CopyState.DROPPING)
 
@@ -287,7 +315,7 @@ class FolderReconciler:
         self._wake()
 
     async def _audit(self) -> None:
-        """Notice the copies that somebody relies on, or whose disk may be back, at a bounded rate."""
+        """Routinely enqueue the copies that need a check (`_is_audited`), at a limited rate. Run until cancelled."""
         while True:
             await asyncio.sleep(until_next(INTERVAL_S))
             for count, task_id in enumerate(list(self._replica.state.watched), 1):
@@ -300,10 +328,11 @@ class FolderReconciler:
                     await asyncio.sleep(0.1)
 
     async def _sort_into_lanes(self) -> None:
+        """Move each enqueued task to its lane or to the removals. If its work is running, remember it for afterwards."""
         if self._needs_scan:
             with suppress(AriaClusterError):
                 await self._scan()
-        if self._members_changed:  # a folder may be back, or have another keeper
+        if self._members_changed:  # A folder may be back, or another of its nodes may be responsible now.
             self._members_changed = False
             self.removals.wake()
             self._enqueued |= dict.fromkeys(self._delays.reset_all())
@@ -327,7 +356,7 @@ class FolderReconciler:
                 await asyncio.sleep(0)
 
     async def _scan(self) -> None:
-        """Notice the tasks whose files in the folder are not those that the table lists, after this node has missed changes."""
+        """Enqueue the tasks whose files in the folder don't match the cluster's state, after this node has missed changes."""
         self._needs_scan = False
         try:
             manifests, incoming = await self._files.from_manifests(Manifests.tasks), await self._files.incoming_tasks()
@@ -347,6 +376,7 @@ class FolderReconciler:
     # -- work -----------------------------------------------------------------------------------------------------
 
     def _lane_of(self, task: Task) -> _Lane:
+        """Return the kind of work that the task's copy in this folder needs next."""
         copy = task.copy_in(self._files.folder)
         if copy is None or not (copy.job or copy.verify) or not self.fetcher.is_responsible_for(task):
             return _Lane.CHECK
@@ -356,8 +386,10 @@ class FolderReconciler:
             return _Lane.CHECK
         if task.listing and (task.state is TaskState.CANCELED or self._runs_here(task)):
             return _Lane.CHECK
-        if task.result is None or task.result.total_bytes <= BLOCK_BYTES:
-            return _Lane.SMALL if task.result else _Lane.FOLLOW
+        if task.result is None:
+            return _Lane.FOLLOW
+        if task.result.total_bytes <= BLOCK_BYTES:
+            return _Lane.SMALL
         return _Lane.RULE if copy.job is CopyJob.RULE else _Lane.JOB
 
     def _runs_here(self, task: Task) -> bool:
@@ -366,10 +398,12 @@ class FolderReconciler:
         return member is not None and member.folder == self._files.folder
 
     def _goal_of(self, task: Task | None) -> object:
+        """Return a value that changes when running work becomes useless: the target `dir` for a fetch, else the lane."""
         lane = task and self._lane_of(task)
         return task.spec.dir if task and lane in _FETCHING else lane
 
     def _start_work(self, group: asyncio.TaskGroup) -> None:
+        """Start the work for waiting tasks, as far as their lanes have room."""
         for lane, waiting in self._lanes.items():
             room = _WIDTH[lane] - sum(running.lane is lane for running in self._running.values())
             for task_id in list(islice(waiting, max(0, room))):
@@ -404,7 +438,8 @@ class FolderReconciler:
             self._delays.reset(task_id)
 
     async def _reconcile(self, task: Task, lane: _Lane) -> None:
-        copy, is_keeper = task.copy_in(self._files.folder), self.fetcher.is_responsible_for(task)
+        """Do the next piece of work on the task's files in this folder: fetch, verify, check or delete them."""
+        copy, is_responsible = task.copy_in(self._files.folder), self.fetcher.is_responsible_for(task)
         if task.kept_manifests and (copy is None or copy.state is CopyState.WANTED):
             await self.fetcher.adopt(task)
         if copy and copy.state is CopyState.PARTIAL and lane is _Lane.VERIFY:
@@ -414,8 +449,8 @@ class FolderReconciler:
             await self.fetcher.fetch(task, copy)
             return
         # The keepers of a canceled group keep their jobs for its next run.
-        has_job = copy and copy.job and is_keeper and task.state is not TaskState.CANCELED
-        # A running group puts its files together in the same place.
+        has_job = copy and copy.job and is_responsible and task.state is not TaskState.CANCELED
+        # A group that runs here uses the same folder for incoming files, so that folder must stay.
         if not has_job and not (task.listing and self._runs_here(task)):
             await self.fetcher.discard(task.id)
         if task.result is None:
@@ -424,24 +459,27 @@ class FolderReconciler:
         if copy is None and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
             await self.fetcher.check(task)
-        elif copy and is_keeper and copy.state is not CopyState.WANTED:
+        elif copy and is_responsible and copy.state is not CopyState.WANTED:
             if copy.state not in (CopyState.PARTIAL, CopyState.DROPPING):
                 findings = await self.fetcher.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
-                # A surplus copy can only go once this folder has the bytes of each file.
+                # Another folder may delete its temporary copy only once this one has the downloaded bytes of each file.
                 if not copy.surplus and any(other.surplus for other in task.copies):
                     await self.fetcher.fetch_originals(task, findings)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.fetcher.deletion.drop(task, copy, self._arrivals.fresh(task.id))
-        for manifest_id in known - {task.result.manifest, *task.kept_manifests} if lane is _Lane.CHECK else ():
-            await self.fetcher.deletion.drop_other_attempt(task, manifest_id)
+        if lane is _Lane.CHECK:
+            for manifest_id in known - {task.result.manifest, *task.kept_manifests}:
+                await self.fetcher.deletion.drop_other_attempt(task, manifest_id)
 
 
 def _is_audited(task: Task, copy: Copy) -> bool:
+    """Return whether a copy is checked routinely: `copies`, a delivery or a deletion depends on it, or its disk is away."""
     is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.surplus
     return not copy.job and (is_needed or copy.state is CopyState.AWAY)
 
 
 def _situation(task: Task) -> object:
+    """Return the parts of a task whose change makes it worthwhile to retry failed work at once."""
     return (
         task.spec,
         task.state,

@@ -20,10 +20,11 @@ from ariacluster_node.storage.transfer import FOLLOW_S
 
 
 class NeedsRun(Conflict):
-    """This copy can only be completed if the group runs again, because of one file.
+    """The error that a copy of a group can only be completed if the group runs again, because of one file.
 
-    `OTHER_CONTENT`: this keeper has the original of a file that was downloaded again while it was away, with an error or with
-    other bytes. `NO_ORIGINAL`: it lacks a file that the user has edited on the other nodes.
+    With the code `OTHER_CONTENT`, this keeper has the first download of a file that was downloaded again while the keeper
+    was away, and that has failed or brought other bytes. With `NO_ORIGINAL`, it lacks a file that the user has edited on
+    the other nodes.
     """
 
     def __init__(self, code: str, file: ManifestFile) -> None:
@@ -32,7 +33,10 @@ class NeedsRun(Conflict):
 
 
 class GroupCopy:
-    """One turn of work on the copy of `group`. Its methods raise `AriaClusterError`. `upstream`: see `PeerSource`."""
+    """One try to bring this folder's copy of `group` up to date. The methods raise `AriaClusterError`.
+
+    `upstream` returns the receivers before this node in the chain, see `PeerSource`.
+    """
 
     def __init__(self, context: TransferContext, group: Task, upstream: Callable[[], Sequence[Member]]) -> None:
         self.transfer = GroupTransfer(context, group, self._check_result)
@@ -42,22 +46,30 @@ class GroupCopy:
         self._upstream = upstream
         self._context = context
         self._present_bytes = 0
+        """The size of the files that this folder was found to have already."""
         copy = group.copy_in(context.files.folder)
         self._has_arrived_before = copy is not None and bool(copy.arrived_at)
 
     def progress(self) -> Progress:
+        """Return how many of the group's bytes this folder has, and the current speed."""
         completed = min(self._group.size, self._present_bytes + self.transfer.completed)
         return Progress(attempt=0, completed=completed, total=self._group.size, speed=self.transfer.speed, active=True)
 
     async def _read_page(self, listing: StoredListing, index: int) -> dict[int, Entry]:
-        """A copy can do without the listing. It then needs room for the files that it has, too."""
+        """Return a page of the group's listing, or no entries if it is unavailable.
+
+        A copy works without the listing, but then also reserves disk space for the files that it has already.
+        """
         try:
             return await self._context.read_page(listing, index)
         except Unavailable:
             return {}
 
     async def follow(self) -> None:
-        """Fetch the files that the latest attempt publishes, until it has ended. `match_result` has the last word on each."""
+        """Fetch files from the group's downloader as soon as it publishes them, until its attempt has ended.
+
+        `match_result` later compares each of these files with the result.
+        """
         cursor, attempt = 0, self._group.attempt
         has_space = False
         while (group := self._replica.state.tasks.get(self._group.id)) and group.attempt == attempt:
@@ -78,6 +90,10 @@ class GroupCopy:
                 await asyncio.sleep(FOLLOW_S)
 
     async def _fetch_newer(self, senders: Senders, rows: dict[int, FileRow], *, has_failed: bool) -> None:
+        """Fetch the files of the downloader's `rows` that this folder lacks, or has in an older version.
+
+        If the group `has_failed` on a file that this folder has intact, raise `NeedsRun`.
+        """
         own = await self._files.from_manifests(lambda manifests: manifests.files_of(self._group.id, rows))
         offers = {}
         for number, row in rows.items():
@@ -99,9 +115,9 @@ class GroupCopy:
                 raise NeedsRun(OTHER_CONTENT, file)
 
     async def match_result(self) -> bool:
-        """Fetch the files that differ from those of the result. Return False if no node can send them now.
+        """Fetch the files that are missing here or differ from the group's result. Return False if no node can send them now.
 
-        The error of a single file is raised only after all others have arrived.
+        The error of a single file is raised only after all other files have arrived.
         """
         group, result = self._group, self._group.result
         assert result is not None
@@ -140,7 +156,7 @@ class GroupCopy:
     async def _match_page(
         self, senders: Senders, theirs: dict[int, ManifestFile], own: Findings
     ) -> dict[int, AriaClusterError]:
-        """Return the errors of single files."""
+        """Compare one page of the senders' files with this folder's, and fetch what differs. Return errors by file number."""
         offers, relabeled = {}, {}
         errors: dict[int, AriaClusterError] = {}
         edited = own.edited
@@ -149,7 +165,7 @@ class GroupCopy:
             if row is None or not row.path or row.name != file.name:
                 offers[number] = offer
             elif isinstance(fault, Unavailable) and row.changed_at == file.changed_at:
-                errors[number] = fault  # Its disk is away, so fetching it would not help.
+                errors[number] = fault  # The file's disk is away, so fetching it would not help.
             elif number in edited and row.changed_at == file.changed_at and row.size == file.size:
                 self._present_bytes += file.size
             elif fault:
@@ -174,12 +190,16 @@ class GroupCopy:
     async def _fetch_originals(
         self, senders: Senders, theirs: dict[int, ManifestFile], edited: set[int], own: Findings
     ) -> None:
-        """Try to get the downloaded bytes of these edited files, so that the other copies don't remain the only ones."""
+        """Try to fetch the downloaded bytes of files that the user has edited here, and store them beside the edits.
+
+        Otherwise only the other copies would have these bytes.
+        """
         common = (number for number in edited & theirs.keys() if own.files[number].has_entry_of(theirs[number]))
-        with suppress(Unavailable):  # An edited file waits for nobody.
+        with suppress(Unavailable):  # An edited file counts as present, so a failure must not hold up the copy.
             await self.transfer.fetch(senders, {number: Offer(number, theirs[number]) for number in sorted(common)})
 
     async def _has_same_bytes(self, senders: Senders, offer: Offer, row: ManifestFile) -> bool:
+        """Return whether this folder's file `row` has the same bytes as the offered one. Both sides hash it if necessary."""
         if row.size != offer.row.size:
             return False
         if row.is_hashed and offer.row.is_hashed:

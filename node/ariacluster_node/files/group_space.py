@@ -16,45 +16,47 @@ FILE_OVERHEAD_BYTES = 5_000
 """A file takes up to this much more than its size: the rest of its last block, and its rows in the manifest."""
 
 ReadPage = Callable[[StoredListing, int], Awaitable[dict[int, Entry]]]
-"""See `Listings.page`."""
+"""Returns the entries on one page of a group's listing, by file number. See `Listings.page`."""
 
 
 @dataclass(kw_only=True)
 class _Needs:
-    """The files of a group that a folder lacks. Sizes are in bytes."""
+    """The disk space that a folder needs for the files that it lacks of a group. Sizes are in bytes."""
 
     size: int
     new_files: int
-    """The number of those that replace no other file."""
+    """The number of lacking files that replace no existing file."""
     all_overlaps: int = 0
+    """The sum of the overlaps of all files, see `GroupSpace`."""
     largest_overlap: int = 0
     keeps_older: bool = False
-    """An older version keeps the name of a file, so replacing it would need less space."""
+    """Whether a file from an earlier download stays beside its new version. Replacing it would need less space."""
 
 
 class GroupSpace:
-    """The space for one run or one copy of `group`. The methods raise `NoRoom`. Call `close` in the end.
+    """Reserves the disk space for downloading or copying `group` into this folder. The methods raise `NoRoom`.
 
-    A file that replaces another one needs both for a moment. That is its overlap. The group must have room for the largest
-    overlap, and replaces more files at a time only if there is room for them, too. A file whose name another one keeps
-    needs its whole size.
+    While a file replaces another one, both are on the disk. The space that is freed afterwards is the file's overlap. The
+    group must have room for the largest overlap, and replaces several files at a time only if there is room for all their
+    overlaps. A file needs its whole size if the existing file of that name stays. Call `close` in the end.
     """
 
     def __init__(self, files: StoredFiles, group: Task, head: Manifest, *, is_copy: bool) -> None:
         self.reservation = Reservation(files.account, [files.staging_of(group.id)], is_copy=is_copy)
         self.staging: Reservation | None = None
-        """Set if the group is on a further disk. Its large files pass through the download folder's own."""
+        """A second reservation, if the group is stored on a further disk: its large files are downloaded on the main disk."""
         self.is_tight = False
-        """There is no room to replace all files at once."""
+        """Whether the disk lacks the room to replace all files at once."""
         self._files = files
         self._group = group
         self._head = head
         self._overlap_room = 0
+        """The bytes that are reserved for the overlaps of files that are being replaced."""
         self._overlap_in_use = 0
         self._overlap_returned = asyncio.Event()
 
     async def reserve(self, read_page: ReadPage) -> None:
-        """Reserve what the lacking files need at least, and as much as there is for replacing them all at once."""
+        """Reserve the minimum space for the lacking files, plus as much as is free for replacing several files at once."""
         await self._choose_folders()
         needs = await self._count_needs(read_page)
         least = needs.size - needs.all_overlaps + needs.largest_overlap + needs.new_files * FILE_OVERHEAD_BYTES
@@ -91,8 +93,8 @@ class GroupSpace:
         return needs
 
     async def _subtract_existing(self, needs: _Needs, index: int, entries: Mapping[int, Entry]) -> None:
-        """Take into account what the folder has of the `entries` on the listing's page with this index."""
-        # This comes first because it frees space: files that have waited aside replace the older ones.
+        """Reduce `needs` by the files that the folder has already, for the `entries` on the listing's page with this index."""
+        # The check comes first because it can free space: it moves displaced files over the older ones that had their names.
         findings = await self._files.check_page(self._head, numbers_of_page(index))
         rows = findings.files
         lacking = {number: entry for number, entry in entries.items() if not entry.is_dropped}
@@ -109,7 +111,7 @@ class GroupSpace:
         needs.keeps_older |= forecast.keeps_older or any(row.yields_to_older for row in rows.values())
 
     async def forecast(self, lacking: Mapping[int, Entry]) -> Forecast:
-        """Return what will become of the files that are at the paths of these entries."""
+        """Predict which existing files at the paths of these entries will be inherited, replaced or left in place."""
         wanted = {}
         for number, entry in lacking.items():
             if entry.size:
@@ -122,25 +124,28 @@ class GroupSpace:
         return min(wanted, self._overlap_room) if self.is_tight else wanted
 
     async def take_overlap(self, overlap: int) -> None:
-        """Wait until the other replacements leave room for this one."""
+        """Wait until there is room for a replacement with this overlap (bytes), and hold that room until `return_overlap`."""
         while overlap and self._overlap_in_use and self._overlap_in_use + overlap > self._overlap_room:
             self._overlap_returned.clear()
             await self._overlap_returned.wait()
         self._overlap_in_use += overlap
 
     def return_overlap(self, overlap: int) -> None:
+        """Give back the room of `take_overlap`, once the replacement has ended."""
         self._overlap_in_use -= overlap
         self._overlap_returned.set()
 
     async def check_write(self, length: int) -> None:
-        """Make sure that files with so many bytes can be written now."""
+        """Raise `NoRoom` unless `length` bytes can be written to the disk now."""
         await self.reservation.grow_to(length)
         await asyncio.to_thread(self.reservation.account.check_write, self.reservation.folders[0], length)
 
     def close(self) -> None:
+        """Release all reserved space."""
         self.reservation.close()
         if self.staging:
             self.staging.close()
 
     def note_published(self, size: int, overlap: int = 0) -> None:
+        """Shrink the reservation after a file of `size` bytes was published. Its `overlap` stays reserved for the next file."""
         self.reservation.release(size - overlap if overlap else size + FILE_OVERHEAD_BYTES)

@@ -45,19 +45,22 @@ from ariacluster_node.system.speed_meter import SpeedMeter
 T = TypeVar("T")
 
 MAX_SILENT_FILES = 3
-"""If the senders fail to answer for this many files in a row, they are not asked for the others."""
+"""If the senders fail to answer for this many files in a row, the transfer gives up the remaining files."""
 
 BeforeReport = Callable[[Task, bool], Awaitable[None]]
-"""Is awaited before the cluster hears of a change of a group's files here. The flag says that this folder has all of them."""
+"""A hook that is awaited before this node reports a change of a group's copy to the cluster.
+
+It gets the group, and whether this folder has all its files.
+"""
 
 
 class Offer(NamedTuple):
-    """A file that other nodes have."""
+    """A file of a group that other nodes can send."""
 
     number: int
-    """Its number there."""
+    """The file's number in the senders' manifest."""
     row: ManifestFile
-    """Its row there, but with the name and the version that it is to have here."""
+    """The senders' manifest row for the file, but with the name and the version that it is to have here."""
 
 
 class Senders(NamedTuple):
@@ -66,7 +69,7 @@ class Senders(NamedTuple):
     task_id: str
     members: Sequence[Member]
     upstream: Callable[[], Sequence[Member]] = list
-    """See `PeerSource`."""
+    """Returns the receivers before this node in the chain, see `PeerSource`."""
 
 
 @dataclass(frozen=True)
@@ -78,12 +81,16 @@ class TransferContext:
     peers: PeerClient
     bandwidth: Bandwidth
     slots: asyncio.Semaphore
+    """Limits how many transfers receive at a time."""
     read_page: ReadPage
     before_report: BeforeReport | None = None
 
 
 class _FileSource(PeerSource):
-    """One file of a group. Its receiver knows it from the rows, and sets `known` instead of asking for a listing."""
+    """The source for one file of a group on other nodes.
+
+    The receiver already knows the file from the manifest's rows, so it sets `known` and no listing is requested.
+    """
 
     def __init__(self, peers: PeerClient, senders: Senders) -> None:
         super().__init__(peers, self._locate_file, senders.upstream)
@@ -101,7 +108,7 @@ class _FileSource(PeerSource):
 
 
 class _Begun(NamedTuple):
-    """A file that arrives in the folder `incoming`."""
+    """The transfer of one large file, with its source and the hidden folder in which the file arrives."""
 
     transfer: Transfer
     source: _FileSource
@@ -109,7 +116,7 @@ class _Begun(NamedTuple):
 
 
 def head_of(group: Task, folder: str) -> Manifest:
-    """Return the group's manifest in this folder, without files."""
+    """Return the head of the group's manifest for the folder with this id: its naming rules and source, without files."""
     copy = group.copy_in(folder)
     is_keeper = copy is not None and not copy.surplus
     naming = naming_of(group, is_destination=is_keeper, is_temporary=not is_keeper)
@@ -119,7 +126,10 @@ def head_of(group: Task, folder: str) -> Manifest:
 
 
 async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping[int, Entry]) -> None:
-    """Delete the files of dropped entries if they were only passing through this folder. A keeper's stay, as the user's."""
+    """Delete the files of those `entries` that have left the group, if this folder's copy was only in transit.
+
+    In a keeper, such files stay and belong to the user.
+    """
     copy = group.copy_in(files.folder)
     dropped = {number: f"{group.spec.out}/{entry.path}" for number, entry in entries.items() if entry.is_dropped}
     if not dropped or copy is None or not copy.is_in_transit:
@@ -130,9 +140,10 @@ async def delete_dropped_files(files: StoredFiles, group: Task, entries: Mapping
 
 
 class GroupTransfer:
-    """Brings files of `group` into this node's folder. An error of the senders is a `SOURCE_ERROR`.
+    """Fetches files of `group` from other nodes, and publishes them in this node's folder.
 
-    `check_wanted` is awaited before files are published, and raises if they must not be.
+    Errors of the senders are wrapped in a `SOURCE_ERROR`. `check_wanted` is awaited before files are published, and raises
+    an error if they must not be.
     """
 
     def __init__(
@@ -151,17 +162,17 @@ class GroupTransfer:
 
     @property
     def completed(self) -> int:
-        """Bytes that have arrived."""
+        """The bytes that have arrived so far, including those of unfinished files."""
         return self.published_bytes + sum(file.transfer.completed for file in self.begun.values())
 
     @property
     def speed(self) -> int:
-        """Bytes per second."""
+        """The current speed of all batches and large files together, in bytes per second."""
         return self._batches.speed + sum(file.transfer.speed for file in self.begun.values())
 
     async def rows(self, senders: Senders, request: RowsRequest) -> Rows:
-        """Return the rows of the first sender that answers."""
-        return await _ask(senders.members, lambda address: self._context.peers.fetch_rows(address, request))
+        """Request rows of the group's manifest, and return those of the first sender that answers."""
+        return await _first_answer(senders.members, lambda address: self._context.peers.fetch_rows(address, request))
 
     async def digests(self, senders: Senders, offer: Offer) -> bytes:
         """Return all digests of a file, which its sender may have to compute first."""
@@ -175,7 +186,7 @@ class GroupTransfer:
         return row.digests
 
     async def inherit(self, wanted: Mapping[int, ManifestFile]) -> set[int]:
-        """Take over those of the files that a gone group has left in this folder, and return their numbers."""
+        """Take over the `wanted` files that a removed group has left in this folder, and return their numbers."""
         rows = await self._context.files.inherit(self.head, wanted)
         self.published_files += len(rows)
         self.published_bytes += sum(row.size for row in rows.values())
@@ -184,17 +195,17 @@ class GroupTransfer:
     async def fetch(
         self, senders: Senders, offers: Mapping[int, Offer], on_published: Callable[[set[int]], object] = id
     ) -> dict[int, AriaClusterError]:
-        """Fetch and publish files by their numbers here. Return the errors of single files.
+        """Fetch and publish the offered files, and return the errors of single files. All keys are this folder's file numbers.
 
-        Raises `Unavailable` if this disk fails or no sender answers. `on_published` has got the numbers of the files that
-        have arrived until then.
+        `on_published` is called with the numbers of the files as they are published. Raises `Unavailable` if this disk
+        fails or no sender answers.
         """
         errors: dict[int, AriaClusterError] = {}
         inherited = await self.inherit({number: self._own_row(offer.row) for number, offer in offers.items()})
         on_published(inherited)
         offers = {number: offer for number, offer in offers.items() if number not in inherited}
         left = dict(offers)
-        # A batch can't keep to a speed limit.
+        # A batch is sent in one piece and can't be throttled, so batches are only used without speed limits.
         unlimited = [member for member in senders.members if not member.limits.upload_limit]
         if unlimited and not self._context.bandwidth.throttle.is_active:
             for batch in _batches(offers, self.space.bytes_at_once(MAX_BATCH_BYTES)):
@@ -202,7 +213,8 @@ class GroupTransfer:
                 errors |= await self._publish(arrived, on_published)
                 for number in arrived:
                     del left[number]
-        # Small files that a batch has lacked come this way, too, because it tries all senders and explains its errors.
+        # Fetch the rest one by one. That includes small files that a batch has lacked, because a single transfer tries
+        # all senders and explains its errors.
         silent_files = 0
         for number, offer in left.items():
             file = await self._fetch_file(senders, offer)
@@ -216,11 +228,11 @@ class GroupTransfer:
         return errors
 
     async def _fetch_batch(self, senders: Senders, offers: Mapping[int, Offer]) -> dict[int, NewFile]:
-        """Return those of the files that have arrived intact."""
+        """Fetch small files in one request, and return those that match their digests."""
         context = self._context
         request = BatchRequest(senders.task_id, [offer.number for offer in offers.values()])
         await self.space.check_write(sum(offer.row.size for offer in offers.values()))
-        sent = await _ask(senders.members, lambda address: context.peers.fetch_batch(address, request))
+        sent = await _first_answer(senders.members, lambda address: context.peers.fetch_batch(address, request))
         self._batches.count(sum(map(len, sent.values())))
 
         def verify() -> dict[int, NewFile]:
@@ -234,7 +246,7 @@ class GroupTransfer:
         return await asyncio.to_thread(verify)
 
     async def _fetch_file(self, senders: Senders, offer: Offer) -> NewFile | AriaClusterError:
-        """Return the file, or the error of its senders."""
+        """Fetch one file block by block. Return it ready for publishing, or return the error of its senders."""
         context, row = self._context, offer.row
         try:
             folder = posixpath.dirname(posixpath.join(self.head.dir, row.name))
@@ -253,7 +265,7 @@ class GroupTransfer:
         finally:
             del self.begun[offer.number]
         if not row.is_hashed:
-            # Its digests have come one by one, and a sync may have replaced the file in between.
+            # The digests were requested one by one, and a sync may have replaced the sender's file in between.
             now = await self.rows(senders, RowsRequest(task=senders.task_id, first=offer.number, count=1))
             theirs = now.rows.get(offer.number)
             if theirs is None or theirs.file.size != row.size or not arrived.digests.startswith(theirs.file.digests):
@@ -273,7 +285,7 @@ class GroupTransfer:
                     await transfer.prefetch(source.known)
 
     def _begin(self, senders: Senders, number: int, file: ListedFile, incoming: Path, *, is_complete: bool) -> _Begun:
-        """Return the transfer of a file. It continues an earlier one, which has hashed the first blocks already."""
+        """Return the transfer for a file. An earlier one is reused, because it has already hashed the first blocks."""
         context, listing = self._context, Listing(files=(file,), is_complete=is_complete)
         check_lengths(listing)
         if number not in self.begun or self.begun[number].incoming != incoming:
@@ -287,6 +299,7 @@ class GroupTransfer:
     async def _publish(
         self, files: Mapping[int, NewFile], on_published: Callable[[set[int]], object]
     ) -> Mapping[int, AriaClusterError]:
+        """Publish files that have arrived, update the progress and the reservation, and return the errors by file number."""
         if not files:
             return {}
         if self._check_wanted:
@@ -310,6 +323,7 @@ class GroupTransfer:
 
 
 def _batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, Offer]]:
+    """Split the offers of at most one block into batches of up to `max_bytes` and `MAX_BATCH_FILES`."""
     batch: dict[int, Offer] = {}
     room = max_bytes
     for number, offer in offers.items():
@@ -324,8 +338,8 @@ def _batches(offers: Mapping[int, Offer], max_bytes: int) -> Iterator[dict[int, 
         yield batch
 
 
-async def _ask(members: Sequence[Member], request: Callable[[str], Awaitable[T]]) -> T:
-    """Return the answer of the first node that has one. `request` gets its address."""
+async def _first_answer(members: Sequence[Member], request: Callable[[str], Awaitable[T]]) -> T:
+    """Call `request` with each node's address until one succeeds, and return its answer. Raises `Unavailable` if all fail."""
     error: AriaClusterError = NotReady("file_error.outdated")
     for member in members:
         try:

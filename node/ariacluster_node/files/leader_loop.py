@@ -1,4 +1,4 @@
-"""The leader's loop that runs the plan of `copy_placement` for the tasks that have changed, and removes hidden ones."""
+"""The leader's loop for copies: run `copy_placement.plan` for changed tasks, and remove hidden tasks that are done."""
 
 import asyncio
 from collections.abc import Iterable
@@ -24,27 +24,31 @@ from ariacluster_node.system.concurrency import WakeEvent
 log = structlog.get_logger()
 
 INTERVAL_S = 2.0
-"""Maximum seconds between two rounds. Polling is needed, because no event tells that a node has no problem any more."""
+"""Maximum seconds between two passes of the loop. It must poll, because no event says that a node's problem has ended."""
 
 FULL_CHECK_S = 60.0
-"""Maximum seconds between two checks of the tasks that lack copies. A disk may have room again."""
+"""Maximum seconds between two checks of all tasks that lack copies, in case a disk has room again."""
 
 MIN_PAUSE_S = 0.02
+"""Minimum seconds between two passes of the loop, so that a burst of changes is handled together."""
 
 TASKS_PER_STEP = 100
-"""Tasks that are checked before others get a turn on the event loop."""
+"""The number of tasks that are checked before the loop yields to the event loop."""
 
 MAX_NAMED = 3
-"""Tasks that the status names."""
+"""The warning about missing copies names at most this many tasks."""
 
 
 def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
-    """Return the bytes of disk space by id of the folders whose nodes take tasks now."""
-    return {one.view.member.folder: max(0, one.free) for one in candidates if not one.unavailable_reason}
+    """Return the free disk space in bytes by folder id, for the nodes that accept tasks now."""
+    return {node.view.member.folder: max(0, node.free) for node in candidates if not node.unavailable_reason}
 
 
 class CopyLeaderLoop:
-    """Runs on every node to know which tasks lack copies, but acts only on the leader."""
+    """Proposes the commands that start and cancel copies and finish deliveries, while this node is the leader.
+
+    The loop runs on every node, so that each one can warn about tasks that lack copies.
+    """
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._clock = clock
@@ -52,15 +56,21 @@ class CopyLeaderLoop:
         self._node_status = node_status
         self._errors = TaskErrors(replica)
         self._due: set[str] = set()
+        """The ids of the tasks to check in the next pass."""
         self._lacking: dict[str, bool] = {}
-        """The tasks that lack copies, and whether each still has one."""
+        """The tasks that have too few copies, by id. The value says whether any copy is left."""
         self._available: set[str] | None = None
+        """The folders that accepted tasks at the last full check. None if this node was not the leader then."""
         self._next_full_check = 0.0
+        """The loop time of the next full check. 0 makes the next pass check all tasks in `ClusterState.watched`, too."""
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
     def problems(self) -> list[str]:
-        """Return a message for the status if tasks have too few copies. Those with none are counted as needing attention."""
+        """Return a warning for the cluster's status if tasks have too few copies.
+
+        Tasks without any copy are left out, because the status already counts them as needing attention.
+        """
         task_ids = [task_id for task_id, has_copy in self._lacking.items() if has_copy]
         names = [name_of(task) for task in map(self._replica.state.tasks.get, task_ids[:MAX_NAMED]) if task]
         return [message("copy.lacking", n=len(task_ids), names=names)] if names else []
@@ -70,7 +80,7 @@ class CopyLeaderLoop:
         while True:
             await self._wake.wait(INTERVAL_S, at_least=MIN_PAUSE_S)
             try:
-                await self._round()
+                await self._check_due_tasks()
                 await self._errors.report()
             except AriaClusterError as error:
                 log.info("copies postponed", reason=error.detail)
@@ -80,14 +90,15 @@ class CopyLeaderLoop:
         if applied is None or applied.members_changed:
             self._next_full_check = 0.0
             self._wake()
-        for before, after in applied.changes if applied else ():
-            if (task := after or before) and (
-                task.hidden or task.id in self._replica.state.watched or task.id in self._lacking
-            ):
+        if applied is None:
+            return
+        for before, after in applied.changes:
+            task = after or before
+            if task and (task.hidden or task.id in self._replica.state.watched or task.id in self._lacking):
                 self._due.add(task.id)
                 self._wake()
 
-    async def _round(self) -> None:
+    async def _check_due_tasks(self) -> None:
         due, self._due = self._due, set()
         state, now, leads = self._replica.state, loop_time(), self._replica.leads_tasks
         free = free_space(decisions.candidates(state, self._node_status.views())) if leads else {}
@@ -105,7 +116,7 @@ class CopyLeaderLoop:
             await asyncio.sleep(0)
 
     def _decide(self, task_ids: list[str], free: dict[str, int], leads: bool) -> list[Command]:
-        """Return the commands for these tasks, and subtract their new copies from `free`."""
+        """Return the commands for these tasks, note which of them lack copies, and subtract their new copies from `free`."""
         state = self._replica.state
         folders = folders_of(state.members)
         commands: list[Command] = []
@@ -116,8 +127,10 @@ class CopyLeaderLoop:
                 else:
                     self._lacking.pop(task_id, None)
                 if task and leads and self._replica.leads_tasks:
-                    commands += (planned := copy_placement.plan(task, folders, free))
-                    for folder in free.keys() & {one.folder for one in planned if isinstance(one, WantCopy)}:
+                    planned = copy_placement.plan(task, folders, free)
+                    commands += planned
+                    receivers = {command.folder for command in planned if isinstance(command, WantCopy)}
+                    for folder in free.keys() & receivers:
                         free[folder] -= size_of(task)
                     if task.hidden and not has_duties(task, self._clock.now()):
                         commands.append(Dismiss(task.id))

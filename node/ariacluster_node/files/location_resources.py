@@ -31,7 +31,10 @@ from ariacluster_node.state.handlers.file_handlers import needs_download
 
 
 class LocationResources:
-    """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
+    """Builds the parts of a task's API resource that say where its files are, and where they are being copied.
+
+    `candidates` are the nodes as they are at `now` (ms since the epoch).
+    """
 
     def __init__(self, state: ClusterState, candidates: Sequence[Candidate], now: int) -> None:
         self._state = state
@@ -41,7 +44,7 @@ class LocationResources:
         self._now = to_datetime(now)
 
     def describe(self, task: Task) -> tuple[str, dict[str, Any]]:
-        """Return what the task's files wait for, if anything, and the fields of `TaskResource` about them."""
+        """Return a message about the task's files (empty if all is well), and the `TaskResource` fields about them."""
         if task.source and task.state is TaskState.DOWNLOADING and (source := self._state.tasks.get(task.source)):
             return message("copy.from", nodes=[member.name for member in senders_of(source, self._folders)]), {}
         if not task.copies and task.result is None:
@@ -58,15 +61,17 @@ class LocationResources:
             "transfers": transfers,
             "stored_bytes": stored_bytes(task, self._folders),
             "delivering": task.state is TaskState.DELIVERING
-            or (bool(locations) and any(one.reachable for one in transfers)),
+            or (bool(locations) and any(transfer.reachable for transfer in transfers)),
             "can_retry_copies": task.state in DOWNLOADED
             and (needs_download(task, self._folders) or any(copy.error or copy.left_out for copy in task.copies)),
             "can_cancel_copies": task.delivery_due or any(copy.job >= CopyJob.USER for copy in task.copies),
         }
         if task.listing and task.result is None:
-            fields["can_cancel_copies"] = False  # canceling would end the whole download
+            fields["can_cancel_copies"] = False  # Canceling would end the whole download.
             fields["partial"] = self._locations(task, [CopyState.PARTIAL])
-        if (best := locations or damaged) and all(place.node.id != task.node or place.surplus for place in best):
+        # If the files have left the node that downloaded them, the task shows the node with the best copy.
+        best = locations or damaged
+        if best and all(place.node.id != task.node or place.surplus for place in best):
             fields |= _node_fields(best[0].node)
         if task.result is None:
             return "", fields
@@ -74,7 +79,7 @@ class LocationResources:
         return unavailable or self._reason(task, transfers) or kept, fields
 
     def _unavailable(self, task: Task, locations: list[LocationResource], damaged: list[LocationResource]) -> str:
-        """Say why nobody can get the files now; empty if they are available."""
+        """Return a message that says why nobody can get the task's files now. Empty if they are available."""
         if not locations:
             return (
                 message("file_error.lost", reason=_reason_of(damaged[0])) if damaged else holder_gone(self._state, task)
@@ -100,7 +105,9 @@ class LocationResources:
         ]
 
     def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
-        view, reason = self._nodes[member.id].view, ("" if copy.job else copy.error) or copy.damage
+        view = self._nodes[member.id].view
+        # The error of a job is shown with its transfer instead.
+        reason = copy.error if copy.error and not copy.job else copy.damage
         is_only_copy = not any(other.state in HAS_FILES for other in task.copies if other is not copy)
         # The downloader of a group is surplus from the start. Until the delivery, it stores the files like any other.
         is_leaving = copy.surplus and not (is_only_copy and task.delivery_due)
@@ -112,17 +119,10 @@ class LocationResources:
         if kept and not reason:
             code = "copy.kept_older" if kept.has_older else "copy.kept"
             reason = message(code, node=member.name, paths=list(kept.paths), id=task.id)
-        files = task.files_in(copy)
-        depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
-        tops = {"/".join(file.path.split("/")[:depth]) for file in files}
-        if len(files) == 1:
-            tops = {files[0].path}
-        if task.listing:
-            tops = {task.spec.path}
         progress = self._progress(task, self._folders[copy.folder].node_for(task))
         return LocationResource(
             node=NamedId(member.id, member.name),
-            path=posixpath.join(member.download_folder, tops.pop() if len(tops) == 1 else task.spec.dir).rstrip("/"),
+            path=posixpath.join(member.download_folder, _shown_path(task, copy)).rstrip("/"),
             online=view.online and not member.folder_away and copy.state is not CopyState.AWAY,
             last_seen=None if view.online else last_seen(view, self._now),
             offline_reason=offline_reason(view),
@@ -137,17 +137,17 @@ class LocationResources:
         )
 
     def _pending_move(self, task: Task, copy: Copy) -> str:
-        """Say that a move will delete this copy; empty if none will."""
+        """Return a message that says that a move will delete this copy. Empty if there is no such move."""
         for other in task.copies:
             if other.replaces == copy.folder and other.folder in self._folders:
                 return message("copy.moving", node=self._folders[other.folder].node_for(task).name)
         return ""
 
     def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
-        """Return the jobs, and those that the leader is about to add, deliveries first."""
+        """Describe the copies to be fetched, deliveries first, including those that the leader is about to request."""
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
         if task.id in self._state.watched:
-            # The leader reports a fault in one task's plan. It must not end a list of all tasks.
+            # An error in one task's plan must not make the whole list of tasks fail. The leader reports that error.
             with suppress(Exception):
                 for command in copy_placement.plan(task, self._folders, self._free):
                     if isinstance(command, WantCopy):
@@ -174,10 +174,17 @@ class LocationResources:
         elif member.folder_away:
             obstacle = message("file_error.folder_away", node=member.name)
         running = progress if progress and progress.active and not obstacle else None
-        reason = "" if running else obstacle or unavailable or copy.error or (node.problem if node else "")
+        node_problem = node.problem if node else ""
+        reason = "" if running else obstacle or unavailable or copy.error or node_problem
+        if running:
+            status = "running"
+        elif reason and reason == copy.error:
+            status = "failed"
+        else:
+            status = "waiting"
         return TransferResource(
             node=NamedId(member.id, member.name),
-            status="running" if running else "failed" if reason and reason == copy.error else "waiting",
+            status=status,
             completed_bytes=min(running.completed, running.total) if running else 0,
             total_bytes=running.total if running else size_of(task),
             speed=running.speed if running else 0,
@@ -186,13 +193,16 @@ class LocationResources:
         )
 
     def _reason(self, task: Task, transfers: list[TransferResource]) -> str:
+        """Return a message about the progress of the task's transfers, or about what they wait for. Empty if nothing is due."""
         is_delivering = task.state is TaskState.DELIVERING
-        if moving := [one for one in transfers if not one.reason]:
-            percent = 100 * sum(one.completed_bytes for one in moving) // max(1, sum(one.total_bytes for one in moving))
+        if moving := [transfer for transfer in transfers if not transfer.reason]:
+            completed = sum(transfer.completed_bytes for transfer in moving)
+            total = sum(transfer.total_bytes for transfer in moving)
+            percent = 100 * completed // max(1, total)
             code = "copy.delivering" if is_delivering else "copy.to"
-            return message(code, nodes=[one.node.name for one in moving], percent=percent)
+            return message(code, nodes=[transfer.node.name for transfer in moving], percent=percent)
         if transfers:
-            blocked = max(transfers, key=lambda one: one.reachable)
+            blocked = max(transfers, key=lambda transfer: transfer.reachable)
             return message("copy.waiting", node=blocked.node.name, reason=_reason_of(blocked))
         if is_delivering:
             return message("file_error.no_target", node=self._state.name_of(task.spec.deliver_to or ""))
@@ -210,6 +220,18 @@ def holder_gone(state: ClusterState, task: Task) -> str:
         if removed.folder in folders:
             return message("file_error.holder_removed", node=removed.name)
     return "file_error.node_removed"
+
+
+def _shown_path(task: Task, copy: Copy) -> str:
+    """Return the path of the copy below the download folder: its only file, its own folder, or else the task's `dir`."""
+    if task.listing:
+        return task.spec.path
+    files = task.files_in(copy)
+    if len(files) == 1:
+        return files[0].path
+    depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
+    tops = {"/".join(file.path.split("/")[:depth]) for file in files}
+    return tops.pop() if len(tops) == 1 else task.spec.dir
 
 
 def _node_fields(node: NamedId) -> dict[str, str]:

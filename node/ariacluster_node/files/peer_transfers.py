@@ -6,7 +6,7 @@ Nodes that get the same files at the same time form a chain, so that each link c
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -23,25 +23,43 @@ from ariacluster_node.system.concurrency import Throttle
 T = TypeVar("T")
 
 RETRY_DELAY_S = 0.2
+"""Seconds until the senders are asked again after all of them have failed."""
 
 NOT_READY_S = 10.0
 """Seconds to wait for a node that has not applied the same log entries yet, or is moving the files into place."""
 
-UPSTREAM_S, UPSTREAM_HOP_S = 1.0, 0.5
-"""Seconds to wait for a piece from the node before this one in a chain, and what each node before that adds. A slower one is
-passed over for as long, and then for twice as long each time, unless the other senders are not much faster."""
+UPSTREAM_S = 1.0
+"""The base timeout in seconds for a piece from the previous node in a chain.
+
+A slower node is skipped for the duration of the timeout, and for twice as long after each further failure. It is used again at
+once if the other senders are slow, too.
+"""
+
+UPSTREAM_HOP_S = 0.5
+"""Seconds that each node ahead in a chain adds to `UPSTREAM_S`."""
 
 MAX_PASS_OVER_S = 300.0
+"""Maximum seconds for which a slow node of a chain is skipped."""
 
 SENDING_S = 2.0
 """Seconds after its last piece for which a node counts as sending."""
 
 
-class PeerSource:
-    """Implement `Source` with the nodes that `locate` returns now, together with the name of the files there.
+class _Skipped(NamedTuple):
+    """The time for which a slow node of a chain is not asked."""
 
-    `upstream`: the nodes that get the same files before this one, the nearest first. `patience`: for how many seconds each kind
-    of error is retried.
+    until: float
+    """The end, in loop time."""
+    seconds: float
+
+
+class PeerSource(Source):
+    """A `Source` that fetches files from other nodes, and tries the next node if one fails.
+
+    Args:
+      locate: Returns how the files are named on other nodes, and the nodes that can send them now.
+      upstream: Returns the nodes that receive the same files ahead of this one in the chain, the nearest first.
+      patience: For how many seconds each kind of error is retried.
     """
 
     def __init__(
@@ -60,9 +78,10 @@ class PeerSource:
         self._upstream = upstream
         self._patience = patience or {NotReady: NOT_READY_S}
         self._is_trusting = True
+        """False once a damaged block has arrived. Then the chain is bypassed, and the senders check each block."""
         self._failed_at: dict[str, float] = {}
-        self._passed_over: dict[str, tuple[float, float]] = {}
-        """Until when (loop time) a node of the chain is left out, and for how long that was."""
+        self._skipped: dict[str, _Skipped] = {}
+        """The nodes of the chain that have been too slow, by id."""
         self._direct_s = 0.0
         """Duration in seconds of the last read that bypassed the chain."""
 
@@ -73,14 +92,10 @@ class PeerSource:
             self.version = ref.version
             return listing
 
-        return await self._ask(ask)
+        return await self._first_answer(ask)
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
-        chain = [
-            one
-            for one in self._upstream()
-            if self._is_trusting and self._passed_over.get(one.id, (0,))[0] < loop_time()
-        ]
+        chain = [node for node in self._upstream() if self._is_trusting and not self._is_skipped(node)]
         if chain:
             nearest, timeout = chain[0], max(UPSTREAM_S, 2 * self._direct_s) + UPSTREAM_HOP_S * len(chain)
             ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING)
@@ -88,12 +103,7 @@ class PeerSource:
                 async with asyncio.timeout(timeout):
                     return await self._peers.read_data(nearest.api_address, ref, number, offset, length)
             except (AriaClusterError, TimeoutError):
-                until, seconds = self._passed_over.get(nearest.id, (0.0, timeout / 2))
-                if until < loop_time():
-                    self._passed_over[nearest.id] = (
-                        loop_time() + (seconds := min(2 * seconds, MAX_PASS_OVER_S)),
-                        seconds,
-                    )
+                self._skip(nearest, timeout)
 
         def ask(address: str, ref: FilesRef) -> Awaitable[bytes]:
             is_suspect = ref.kind is FilesKind.STORED and not self._is_trusting
@@ -102,20 +112,31 @@ class PeerSource:
             )
 
         began = loop_time()
-        data = await self._ask(ask)
+        data = await self._first_answer(ask)
         self._direct_s = loop_time() - began
         # Nodes that leave the chain share the sender's link, which slows down all of them.
         if self._direct_s > UPSTREAM_S:
-            self._passed_over.clear()
+            self._skipped.clear()
         return data
 
     async def digests(self, number: int, first: int) -> bytes:
-        return await self._ask(lambda address, ref: self._peers.fetch_digests(address, ref, number, first))
+        return await self._first_answer(lambda address, ref: self._peers.fetch_digests(address, ref, number, first))
 
     def distrust(self) -> None:
         self._is_trusting = False
 
-    async def _ask(self, request: Callable[[str, FilesRef], Awaitable[T]]) -> T:
+    def _is_skipped(self, node: Member) -> bool:
+        return node.id in self._skipped and self._skipped[node.id].until >= loop_time()
+
+    def _skip(self, node: Member, timeout: float) -> None:
+        """Leave a slow node out of the chain: for `timeout` seconds at first, and then twice as long each time."""
+        if not self._is_skipped(node):
+            before = self._skipped.get(node.id)
+            seconds = min(2 * before.seconds if before else timeout, MAX_PASS_OVER_S)
+            self._skipped[node.id] = _Skipped(loop_time() + seconds, seconds)
+
+    async def _first_answer(self, request: Callable[[str, FilesRef], Awaitable[T]]) -> T:
+        """Return the first answer to `request`. Senders that have failed recently are asked last."""
         began = loop_time()
         while True:
             ref, senders = self._locate()
@@ -135,9 +156,12 @@ class PeerSource:
             await asyncio.sleep(RETRY_DELAY_S)
 
 
-class StoredSource:
-    """Implement `Source` for a copy in this node's folder. `on_fault` is called if a file is missing or changed. If the copy
-    `is_suspect`, each block is checked before it is sent: a disk may change bytes without a trace."""
+class StoredSource(Source):
+    """A `Source` for a copy in this node's folder, from which other nodes fetch.
+
+    `on_fault` is called if a file is missing or changed. If the copy `is_suspect`, each block is compared with its digest
+    before it is sent, because a disk can corrupt files silently.
+    """
 
     def __init__(
         self, files: StoredFiles, manifest_id: str, on_fault: Callable[[], None], *, is_suspect: bool = False
@@ -179,8 +203,10 @@ class StoredSource:
 
 
 class Bandwidth:
-    """Divides a node's download limit between aria2 and the transfers: everything that runs may have the same, and aria2
-    also gets what the transfers leave."""
+    """Divides a node's download limit between aria2 and the transfers from other nodes.
+
+    Each running download or transfer gets an equal share, and aria2 also gets what the transfers don't use.
+    """
 
     def __init__(self) -> None:
         self.throttle = Throttle(lambda: self._part(self._active))
@@ -196,15 +222,17 @@ class Bandwidth:
 
     @property
     def is_sending(self) -> bool:
+        """Whether this node has sent bytes to another one within the last `SENDING_S`."""
         return loop_time() - self.sent_at < SENDING_S
 
     def divide(self, limit: int, downloads: int) -> int:
-        """Note the limit (bytes/s, 0 for none) and how many downloads run. Return aria2's part."""
+        """Set the node's limit (bytes/s, 0 for none) and its number of running downloads. Return the limit for aria2."""
         self._limit, self._downloads = limit, downloads
         return max(self._part(downloads), limit - self.speed) if limit else 0
 
     @contextmanager
     def used_by(self, transfer: Transfer) -> Iterator[None]:
+        """Count the transfer among those that share the limit, for the duration of the block."""
         self._transfers.append(transfer)
         try:
             yield
@@ -216,6 +244,7 @@ class Bandwidth:
         return sum(transfer.is_active for transfer in self._transfers)
 
     def _part(self, users: int) -> int:
+        """Return the share of the limit (bytes/s) for this many downloads or transfers; the whole limit if there are none."""
         return max(1, self._limit * users // (self._downloads + self._active)) if self._limit and users else self._limit
 
 
@@ -239,12 +268,14 @@ class TransferServer:
         self._throttle = Throttle(self._upload_limit)
 
     async def listing(self, ref: FilesRef) -> Listing:
+        """Return the files that `ref` names, with their sizes and known digests."""
         return await (await self._open(ref)).listing()
 
     async def read(self, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        """Return bytes of a file from `offset` on: at least one, and up to `length`."""
         if not 0 < length <= PIECE_BYTES:
             raise InvalidInput("peer.range", most=PIECE_BYTES, field="length")
-        # A hand-off gives up if it is slow, and frees a node that may be about to stop.
+        # A hand-off is not throttled, because it gives up if it is slow, and this node may be about to stop.
         length = length if ref.kind is FilesKind.PARTIAL else await self._throttle.take(length)
         self._bandwidth.sent_at = loop_time()
         if ref.kind is FilesKind.ARRIVING:
@@ -252,6 +283,7 @@ class TransferServer:
         return await (await self._open(ref)).read(number, offset, length)
 
     async def digests(self, ref: FilesRef, number: int, first: int) -> bytes:
+        """Return the digests of one or more blocks of a file, from the block `first` on."""
         return await (await self._open(ref)).digests(number, first)
 
     async def _open(self, ref: FilesRef) -> Source:

@@ -121,29 +121,32 @@ class ProvenDeletion:
         self._keep_copy = keep_copy
 
     async def drop(self, task: Task, copy: Copy, arrivals: Mapping[str, float]) -> None:
-        """Delete a surplus copy if the others allow it. `arrivals`: see `_proof`."""
+        """Delete this folder's temporary copy, if enough other copies are proven to be intact and the cluster agrees.
+
+        `arrivals` is the result of `RecentArrivals.fresh`.
+        """
         assert task.result is not None
         others = [folder for folder in reachable_copies(task, self._folders()) if folder != copy.folder]
         if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
-            if copy.state is CopyState.DROPPING or (
-                copy.error and copy.state is not CopyState.PARTIAL
-            ):  # the deletion is off, so the copy counts again
+            has_tried = copy.state is CopyState.DROPPING or (copy.error and copy.state is not CopyState.PARTIAL)
+            if has_tried:  # The deletion is called off, so the copy must count again.
                 await self._keep_copy(task)
             return
-        if (
-            task.listing and copy.state is CopyState.PARTIAL
-        ):  # It has missed a sync, and no keeper proves a dropped file.
+        if task.listing and copy.state is CopyState.PARTIAL:
+            # This copy has missed a sync, so it may have files that have left the group. No keeper can prove those.
             for index in range(len(task.listing.pages)):
                 await delete_dropped_files(self._files, task, await self._read_page(task.listing, index))
         # A proof is valid for a minute, so each page of a group gets its own.
-        for numbers in await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]:
+        pages = await self._files.pages(task.id) if task.listing else [ALL_NUMBERS]
+        for numbers in pages:
             own = await self._contents(task.result.manifest, numbers)
             if doubted := next((file for file in own.values() if file.is_doubted), None):
-                raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
+                # The file may have been edited and won't be deleted, so the cluster must go on listing this copy.
+                raise Conflict("copy.doubted", name=doubted.path)
             kept, proof = await self._proof(task, others, own, arrivals)
             try:
                 await self._replica.change(DropCopy(task.id, copy.folder, kept))
-            except NotFound:  # the task has been removed, see `drop_removed`
+            except NotFound:  # The task was removed meanwhile. As in `drop_removed`, only arrivals count then.
                 if not arrivals.keys() >= set(kept):
                     raise
             await self.delete(task.id, task.result.manifest, proof, numbers)
@@ -163,14 +166,20 @@ class ProvenDeletion:
             await self._replica.propose([gone])
 
     async def drop_removed(self, task: Task, arrivals: Mapping[str, float]) -> None:
-        """Finish the delivery of a task that was removed from the list the moment it was completed, as importers do."""
+        """Delete the temporary copy of a task that was removed from the list just after its files had arrived elsewhere.
+
+        Programs that import downloads remove a task the moment it is completed.
+        """
         if task.result and may_drop(task, self._files.folder, arrivals):
             own = await self._contents(task.result.manifest)
             proof = Proof(_digests_of(own), min(arrivals.values()) + PROOF_S)
             await self.delete(task.id, task.result.manifest, proof)
 
     async def drop_removed_group(self, group: Task) -> None:
-        """Drop the surplus copy of a group that was removed from the list first. Its keepers still have their manifests."""
+        """Delete the temporary copy of a group that was removed from the list before this node could do so.
+
+        The group's keepers can still prove their files, because they keep their manifests.
+        """
         others = [folder for folder in reachable_copies(group, self._folders()) if folder != self._files.folder]
         if not may_drop(group, self._files.folder, others):
             return
@@ -180,17 +189,17 @@ class ProvenDeletion:
                 await self.delete(group.id, group.id, proof, numbers)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
-        """Delete the files of a superseded attempt if a copy of the task has them, too, or has replaced them on request."""
+        """Delete the files of a superseded attempt, as far as an intact copy of the task has the same bytes."""
         assert task.result is not None
         pair = manifest_id, task.result.manifest
         has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
         if pair in self.differing or not has_copy or await self._files.is_staged(task.id):
             return
         if not (stored := reachable_copies(task, self._folders())):
-            raise NotReady("file_error.outdated")  # the error brings another try when a lost node is back
+            raise NotReady("file_error.outdated")  # The error causes retries until a lost node is back.
         own = await self._contents(manifest_id)
         _, proof = await self._proof(task, stored, own, {}, needed=1)
-        await self._replica.sync()  # otherwise that attempt might be the newer one
+        await self._replica.sync()  # With an outdated state, the files to delete might be those of the newer attempt.
         if current_task(self._replica, task.id).result != task.result:
             return
         if await self._files.delete(manifest_id, proof):
@@ -199,9 +208,9 @@ class ProvenDeletion:
             await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
 
     async def prove(self, ref: FilesRef) -> None:
-        """Hash this folder's copy, and return if it is intact now. Otherwise raise its fault."""
+        """Hash and check this folder's copy for another node that wants to delete its own. Raise the fault if it has one."""
         await self._contents(ref.version)
-        findings = await self._files.check(ref.version)  # again, because that may have taken hours
+        findings = await self._files.check(ref.version)  # Check again, because hashing may have taken hours.
         if ref.folder != self._files.folder or not findings.files:
             raise self._files.unknown()
         if findings.faults:
@@ -215,8 +224,12 @@ class ProvenDeletion:
         arrivals: Mapping[str, float],
         needed: int = 0,
     ) -> tuple[tuple[str, ...], Proof]:
-        """Return enough folders whose copies are intact, and the files of `own` that all of them have. `arrivals`: when the
-        files have just arrived in folders, which is as good as a check. A user may take them away from there at once."""
+        """Have copies in `folders` checked until enough are intact. Return those folders, and a proof for the files of `own`.
+
+        `arrivals` says when the files have just arrived in folders. An arrival counts without a check, because a user may
+        take the files away from there at once. `needed` is the number of copies; 0 means as many as the task asks for.
+        Raises `Unavailable` if there are too few.
+        """
         needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
@@ -236,7 +249,7 @@ class ProvenDeletion:
         return tuple(proven), Proof(contents, min(proven.values()) + PROOF_S, fingerprints)
 
     async def proven_listing(self, task: Task, folder: str) -> Listing:
-        """Return the files of the copy in `folder` with all their digests, once its keeper has found them intact."""
+        """Have the copy in another `folder` hashed and checked by its node, and return its files with all their digests."""
         assert task.result is not None
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
@@ -244,7 +257,10 @@ class ProvenDeletion:
         return await self._peers.fetch_listing(nodes.node_for(task).api_address, ref)
 
     async def _proven_files(self, task: Task, folder: str, own: Mapping[int, ManifestFile]) -> dict[bytes, set[str]]:
-        """Return the digests for which the copy in `folder` is proof, with the fingerprints of its files."""
+        """Have the copy in `folder` checked, and return the contents that it allows this node to delete.
+
+        The result maps the digests of each such file to the fingerprints of the matching files in `folder`.
+        """
         proven: dict[bytes, set[str]] = defaultdict(set)
         if task.listing is None:
             for file in (await self.proven_listing(task, folder)).files:
@@ -257,14 +273,15 @@ class ProvenDeletion:
                 continue
             if theirs.fault:
                 raise Conflict(theirs.fault)
-            # The file that a keeper has had first is never replaced unasked, so a move leaves it if the other has changed.
+            # A keeper's first download of a file is only replaced on request. So a move doesn't delete it in favor of a
+            # later download with other bytes.
             is_original = copy is not None and copy.delivered and row.precedes(theirs.file)
             is_replaced = _supersedes(theirs.file, row) and not is_original
             proven[row.digests if is_replaced else theirs.file.digests].add(theirs.file.fingerprint)
         return proven
 
     async def _proven_rows(self, group: Task, folder: str, own: Mapping[int, ManifestFile]) -> AsyncIterator[FileRow]:
-        """Yield checked rows of the copy in `folder`, among them those for the files of `own`."""
+        """Yield manifest rows of the group's copy in `folder`, freshly checked by its node. They cover the files of `own`."""
         if (nodes := self._folders().get(folder)) is None:
             raise NotReady("file_error.outdated")
         address = nodes.node_for(group).api_address
@@ -282,7 +299,10 @@ class ProvenDeletion:
                 yield row
 
     async def _contents(self, manifest_id: str, numbers: range = ALL_NUMBERS) -> dict[int, ManifestFile]:
-        """Check and hash the files, and return those that are intact, or whose older version a crash may have left."""
+        """Hash and check files of this folder, and return the rows of the intact ones by number.
+
+        Rows whose replacement a crash has interrupted are included, because their older version may still be on the disk.
+        """
         await self._files.hash(manifest_id)
         files, faults, _ = await self._files.check(manifest_id, Depth.SURE, numbers=numbers)
         return {number: file for number, file in files.items() if number not in faults or file.replaces}
@@ -290,14 +310,18 @@ class ProvenDeletion:
     async def delete(
         self, task_id: str, manifest_id: str, proof: Proof | None = None, page: range | None = None
     ) -> None:
-        """Delete checked files for a tombstone or with proof, and say in the history if changed ones stay."""
+        """Delete checked files, and add an event to the history if changed ones stay.
+
+        Without a `proof`, the caller must know that a user has asked for the deletion. `page` limits the numbers of the
+        files.
+        """
         kept = await self._files.delete(manifest_id, proof, page)
         log.debug("files deleted", task=task_id, kept=len(kept))
         if kept:
             await self.record(Kind.FILES_KEPT, kept[0])
 
     async def record(self, kind: Kind, detail: str) -> None:
-        """Add an event to the history, if the cluster takes it now."""
+        """Add an event about this node to the cluster's history. Errors are ignored, for example if there is no leader."""
         with suppress(AriaClusterError):
             await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
@@ -319,9 +343,10 @@ def current_task(replica: Replica, task_id: str) -> Task:
 
 
 def _supersedes(winner: ManifestFile, row: ManifestFile) -> bool:
-    """Return whether a file of a group's result is proof enough for another version of it, which a keeper would replace.
+    """Return whether the file `winner` of a group's result allows deleting `row`, another version of the same file.
 
-    A user has asked for the newer version, or two attempts have fetched a file that has changed in between.
+    It does if a keeper would replace that version, too: a user has asked for the newer one, or two attempts have fetched a
+    file that has changed in between.
     """
     if winner.name != row.name or winner.changed_at < row.changed_at:
         return False
@@ -329,10 +354,12 @@ def _supersedes(winner: ManifestFile, row: ManifestFile) -> bool:
 
 
 def _digests_of(files: Mapping[int, ManifestFile]) -> set[bytes]:
+    """Return the digests of the files that are fully hashed, or whose replacement a crash has interrupted."""
     return {file.digests for file in files.values() if file.is_hashed or file.replaces}
 
 
 def unchanged_report(task: Task, copy: Copy) -> ReportCopy:
+    """Return a report that repeats what the state says about the copy, without its error. Callers replace single fields."""
     return ReportCopy(
         task=task.id,
         folder=copy.folder,

@@ -17,8 +17,11 @@ POLL_INTERVAL_S = 0.5
 
 
 class RunningFile:
-    """The file `entry` of one attempt of `task`, open as `file`. Methods raise `Unavailable` once that attempt has ended
-    without completing the task: the next one may get another version."""
+    """Reads a file that aria2 is still downloading, and waits for bytes that are missing.
+
+    `entry` is aria2's description of the file, and `file` is the open file. The methods raise `Unavailable` once the
+    attempt has ended without completing the task, because the next attempt may get another version.
+    """
 
     def __init__(
         self, replica: Replica, downloader: Downloader, task: Task, entry: DetailFile, file: LocalFile
@@ -31,13 +34,16 @@ class RunningFile:
         self._gid = task.id
 
     async def wait_for(self, offset: int) -> int:
-        """Wait until the byte at `offset` is on the disk, without steering. Return the offset of the next gap."""
+        """Wait until the byte at `offset` is on the disk, and return the offset of the next missing byte.
+
+        Unlike `read`, this doesn't change the order in which the file is downloaded.
+        """
         while (gap := await self._next_gap(offset)) <= offset:  # noqa: ASYNC110
             await asyncio.sleep(POLL_INTERVAL_S)
         return gap
 
     async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes from `start` to `stop`, and steer the download to those that are missing."""
+        """Yield the bytes from `start` to `stop`. Missing ones are fetched from the server ahead of the rest."""
         while start < stop:
             before, gap = start, await self._next_gap(start)
             source = (
@@ -56,12 +62,14 @@ class RunningFile:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        with suppress(Unavailable):  # the server's refusal means only that the reader has to wait
+        """Yield bytes that aria2 has not written yet, fetched out of order for this reader. Yield none if that fails."""
+        with suppress(Unavailable):  # If the server refuses, the reader only has to wait for aria2.
             async with aclosing(self._downloader.read(self._gid, self._entry.path, start, stop)) as blocks:
                 async for block in blocks:
                     yield block
 
     async def _next_gap(self, offset: int) -> int:
+        """Return the offset of the first missing byte from `offset` on, or the file's length if none is missing."""
         # There is no detail while the worker publishes the files.
         detail = await self._downloader.detail(self._task.id)
         task = self._replica.state.tasks.get(self._task.id)
@@ -72,7 +80,7 @@ class RunningFile:
         ):
             raise self._stopped()
         if task.result:
-            if self._replica.node_id != task.node:  # another node was faster
+            if self._replica.node_id != task.node:  # Another node has completed the task.
                 raise self._stopped()
             return self._entry.length
         entry = next((file for file in detail.files if file.path == self._entry.path), None) if detail else None
@@ -87,7 +95,10 @@ class RunningFile:
 
 
 class RunningGroupFile(RunningFile):
-    """A large file of a group. It may be published, or given up, while the attempt goes on."""
+    """Reads a large file of a group while aria2 downloads it.
+
+    Unlike a single download, the file may be published or may fail while the group's attempt goes on.
+    """
 
     def __init__(
         self,
@@ -104,7 +115,7 @@ class RunningGroupFile(RunningFile):
         self._first_gap = 0
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        # A reader at the first gap only waits. If aria2 is between two requests, steering would fetch those bytes twice.
+        # A reader at the first missing byte just waits. aria2 requests that byte next, so it would be fetched twice.
         if start > self._first_gap:
             async with aclosing(super()._steer(start, stop)) as blocks:
                 async for block in blocks:
@@ -131,7 +142,7 @@ class RunningGroupFile(RunningFile):
 
 
 async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read."""
+    """Yield the bytes of the file from `start` to `stop`, in blocks. Raises `Unavailable` if they can't be read."""
     while start < stop:
         block = await file.read(start, min(READ_BYTES, stop - start))
         if not block:
@@ -141,7 +152,7 @@ async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> Asyn
 
 
 def pieces_of(detail: Detail) -> str:
-    """Return a 1 for each piece that is on the disk and a 0 for the others."""
+    """Return a string with one character per piece of a download: "1" if the piece is on the disk, else "0"."""
     return f"{int(detail.pieces or '0', 16):0{4 * len(detail.pieces)}b}"[: detail.piece_count]
 
 

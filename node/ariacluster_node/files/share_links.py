@@ -1,10 +1,11 @@
 """Links to the files of a task that work without a login, until they expire or are revoked.
 
-A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
-So every node can check it, only its expiry is stored, and locking ends all links. The signature includes the
-task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
-leads to files that were downloaded again. A group keeps its manifest, so a link to one of its files ends when a sync
-replaces any, and one to all of them when a sync or a retry has brought new files.
+A link is signed with the key of the cluster's lock. An open cluster uses its own key, because everybody can read the files
+anyway. So every node can check a link, only its expiry is stored, and locking the cluster ends all links.
+
+The signature covers the task's `link_revision`, so raising that revokes all links of the task. It also covers the version of
+the files, so a link never leads to files that were downloaded again. For a group, a link to one file ends when a sync replaces
+any file, and a link to all files ends when a sync or a retry has brought new ones.
 """
 
 import hmac
@@ -21,20 +22,24 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
 _CONTENT = struct.Struct(">8sII")
-"""Task id, number of the file (0: all), and expiry in seconds since the epoch."""
+"""The signed part of a token: task id, number of the file (0 for all files), and expiry in seconds since the epoch."""
 
 _SIGNATURE_BYTES = 16
 
 
 class SharedFiles(NamedTuple):
-    """The files behind a share link. `file`: its number, from 1, or 0 for all files as one archive."""
+    """The files to which a share link leads."""
 
     task: Task
     file: int
+    """The number of the file, from 1, or 0 for all files as one archive."""
 
 
 class ShareLinks:
-    """`key` returns the signing key, or None while this node belongs to no cluster."""
+    """Creates, checks and revokes the tokens of share links.
+
+    `key` returns the signing key, or None while this node belongs to no cluster.
+    """
 
     def __init__(self, replica: Replica, clock: Clock, key: Callable[[], bytes | None]) -> None:
         self._replica = replica
@@ -42,9 +47,13 @@ class ShareLinks:
         self._key = key
 
     async def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
-        """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch. A file
-        of a group can be shared as soon as it is there."""
-        if not (task.listing and file):  # only a manifest knows the files of a group; see `TaskFiles.require`
+        """Return a token that is valid for `seconds`, and its expiry in ms since the epoch.
+
+        `file` is the number of the file, or 0 for all files. The task must be downloaded, except that a single file of a
+        group can be shared as soon as it is there.
+        """
+        # The state doesn't list the files of a group, so the caller checks those with `TaskFiles.require`.
+        if not (task.listing and file):
             file = _check_finished(task, file)
         expires_at = self._clock.now() // 1000 + seconds
         await self._replica.change(RecordShare(task.id, expires_at * 1000))
@@ -53,7 +62,7 @@ class ShareLinks:
         return urlsafe_b64encode(content + signature).decode().rstrip("="), expires_at * 1000
 
     def resolve(self, token: str) -> SharedFiles:
-        """Check a token. Raises `NotFound` if it is forged, expired or revoked."""
+        """Return the files to which a token leads. Raises `NotFound` if it is forged, expired or revoked."""
         try:
             data = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4))
             content, signature = data[: _CONTENT.size], data[_CONTENT.size :]
@@ -81,8 +90,10 @@ class ShareLinks:
 
 
 def node_for_link(task: Task, me: Member, members: Iterable[Member]) -> Member:
-    """Return the node that a link should lead to, so that it works as long as possible. Any node can serve it, but only
-    while a node with the files is online, too."""
+    """Return the node whose address a share link should have, so that the link works for as long as possible.
+
+    Any node can serve the link, but only while a node with the files is online, too.
+    """
     keeping = {copy.folder for copy in task.copies if not copy.surplus and copy.state is not CopyState.DAMAGED}
     # A link-local address means something only on the machine that has seen it.
     others = [member for member in members if member.id != me.id and "%" not in member.address]
@@ -111,7 +122,7 @@ def _check_finished(task: Task, file: int) -> int:
 
 
 def _version_of(task: Task, file: int) -> str:
-    """Return a name for the current version of a file (0: of all files)."""
+    """Return a string that changes when the file with this number (0: any file of the task) is downloaded again."""
     if task.listing and file:
         return f"replaced at {task.listing.replaced_at}"
     if task.result is None:

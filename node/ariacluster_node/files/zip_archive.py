@@ -14,14 +14,17 @@ from ariacluster_node.storage.open_files import StoredFile
 async def zip_files(
     files: Mapping[int, ManifestFile], open_file: Callable[[int], StoredFile]
 ) -> tuple[int, AsyncIterator[bytes]]:
-    """Return the length and the content of the archive. `open_file` is blocking and gets a file's number when its turn comes: a
-    torrent may have thousands. The content raises its errors, and those of reading."""
+    """Return the length in bytes and the content of a zip archive of these files.
+
+    `open_file` gets a file's number, and may block. It is called only when that file is reached, because a torrent may have
+    thousands. Errors of opening and reading are raised while the content is iterated.
+    """
     length, archive = await in_thread("storage.cannot_read", _archive, files, open_file)
     return length, _blocks(archive)
 
 
 def _archive(files: Mapping[int, ManifestFile], open_file: Callable[[int], StoredFile]) -> tuple[int, Iterable[bytes]]:
-    from zipstream import ZipStream  # saves memory on nodes that send no archives
+    from zipstream import ZipStream  # The late import saves memory on nodes that send no archives.
 
     def read(number: int) -> Iterator[bytes]:
         with closing(open_file(number)) as file:
@@ -42,7 +45,7 @@ async def _blocks(archive: Iterable[bytes]) -> AsyncIterator[bytes]:
     parts = iter(archive)
 
     def next_block() -> bytes:
-        # A small file has three parts, and a trip to a thread takes longer than reading it.
+        # Join the parts: even a small file has three, and switching to a thread for each would take longer than reading.
         block = bytearray()
         for part in parts:
             block += part
