@@ -43,7 +43,7 @@ class RunningFile:
         return gap
 
     async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes from `start` to `stop`. Missing ones are fetched from the server ahead of the rest."""
+        """Yield the bytes from `start` to `stop`. If some are missing, make the download fetch those first."""
         while start < stop:
             before, gap = start, await self._next_gap(start)
             source = (
@@ -62,7 +62,7 @@ class RunningFile:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Yield bytes that aria2 has not written yet, fetched out of order for this reader. Yield none if that fails."""
+        """Point the download to the byte `start`, and yield bytes straight from the server if aria2 won't get them soon."""
         with suppress(Unavailable):  # If the server refuses, the reader only has to wait for aria2.
             async with aclosing(self._downloader.read(self._gid, self._entry.path, start, stop)) as blocks:
                 async for block in blocks:

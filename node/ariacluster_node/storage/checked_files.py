@@ -47,10 +47,13 @@ READ_BYTES = 256 * 1024
 """Bytes that are read at a time for a client."""
 
 BLOCKS_PER_STEP = 4
-"""Blocks that are hashed in one step, which cannot be cancelled."""
+"""The number of blocks that one call in a thread hashes. Hashing can only be cancelled between such calls."""
 
 CHECKED_AT_ONCE_BYTES = 64 << 20
-"""A larger file with another fingerprint but its old time is sent without waiting, and each block is checked on its way."""
+"""Up to this size, a file whose fingerprint has changed is compared with its digests before it is sent.
+
+A larger one that still has its modification time is sent at once, and each block is checked on its way.
+"""
 
 
 class CheckedFiles:
@@ -65,10 +68,11 @@ class CheckedFiles:
         self._manifests = manifests
         self._node_name = node_name
         self._hashing = asyncio.Lock()
+        """Lets only one step of hashing run at a time."""
 
     @property
     def folder(self) -> str:
-        """The id of the folder, as of the last look at it."""
+        """The id of the download folder, as it was when its marker was last read."""
         return self._folder.marker.id
 
     async def is_away(self) -> bool:
@@ -80,30 +84,34 @@ class CheckedFiles:
         return False
 
     def look_up_tasks_with(self, fate_of: Callable[[str], Fate]) -> None:
-        """Set `Manifests.fate_of`."""
+        """Set the function that tells the manifests whether a task is still in the list (`Manifests.fate_of`)."""
         self._manifests.fate_of = fate_of
 
     async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
-        """Run the query in a thread."""
+        """Call `query` with this folder's `Manifests` in a thread, and return its result."""
         return await read_in_thread(query, self._manifests)
 
     # -- check and read -------------------------------------------------------------------------------------------
 
     async def pages(self, manifest_id: str) -> list[range]:
-        """See `Manifests.pages`."""
+        """Return ranges of file numbers that cover the manifest, each small enough for memory. There is at least one."""
         return await read_in_thread(self._manifests.pages, manifest_id)
 
     async def look(self, manifest_id: str, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
-        """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
+        """Check files by their fingerprints, without reading them. The findings are empty if the manifest is unknown."""
         return await read_in_thread(self._look, manifest_id, Depth.QUICK, numbers)
 
     async def intact_among(self, manifest_ids: Iterable[str]) -> dict[str, Findings]:
-        """Return the manifests whose files all have their fingerprints."""
+        """Return the findings by manifest id, for those manifests whose files all exist and have their fingerprints."""
 
         def look() -> dict[str, Findings]:
             with self._manifests.current():
                 found = {manifest_id: self._look(manifest_id) for manifest_id in manifest_ids}
-            return {key: one for key, one in found.items() if one.files and not (one.faults or one.unsure)}
+            return {
+                manifest_id: findings
+                for manifest_id, findings in found.items()
+                if findings.files and not (findings.faults or findings.unsure)
+            }
 
         return await read_in_thread(look)
 
@@ -115,12 +123,16 @@ class CheckedFiles:
         max_bytes: float = inf,
         numbers: Collection[int] = ALL_NUMBERS,
     ) -> Findings:
-        """Check the files, and read those that need it. `on_read` gets the bytes of each step. If they have more than
-        `max_bytes`, they stay `unsure`."""
+        """Check files, and compare those with their digests that `depth` asks for.
+
+        `on_read` is called with the number of bytes after each step of reading. If the unsure files have more than
+        `max_bytes` together, none is read, and they stay in `Findings.unsure`.
+        """
         files, faults, unsure = found = await read_in_thread(self._look, manifest_id, depth, numbers)
         if sum(files[number].size for number in unsure) > max_bytes:
             return found
-        for number in files if depth is Depth.FULL else unsure:
+        to_read = files if depth is Depth.FULL else unsure
+        for number in to_read:
             faults.pop(number, None)
             try:
                 await self._compare(manifest_id, number, on_read)
@@ -140,7 +152,10 @@ class CheckedFiles:
         on_read: Callable[[int], object] = id,
         max_bytes: float = inf,
     ) -> Findings:
-        """Like `check`, with bounded memory: the result has the first page with files, and examples of what is wrong later."""
+        """Check all files of a manifest like `check`, but page by page, so that a huge group needs little memory.
+
+        The result has the whole first page. Of the later pages, it has only examples of each kind of problem.
+        """
         result = Findings({}, {}, [])
         for numbers in await self.pages(manifest_id):
             files, faults, unsure = page = await self.check(manifest_id, depth, on_read, max_bytes, numbers)
@@ -154,8 +169,11 @@ class CheckedFiles:
         return result
 
     async def check_in_the_way(self, dir: str, names: Sequence[str]) -> None:
-        """Check the files that others with these names in `dir` would overwrite. The publisher relies on their fingerprints,
-        which a hard link or `chmod` has changed, and which prove nothing on FAT."""
+        """Check the published files that new files with these `names` in `dir` would overwrite, and renew their fingerprints.
+
+        The publisher only overwrites files with a matching fingerprint. But a hard link or `chmod` changes the fingerprint
+        of an intact file, and on FAT a fingerprint proves nothing.
+        """
 
         def find_unsure() -> list[tuple[str, int]]:
             paths, unsure = [f"{dir}/{name}" if dir else name for name in names], []
@@ -170,7 +188,10 @@ class CheckedFiles:
                 await self._compare(manifest_id, number)
 
     async def open(self, manifest_id: str, number: int) -> StoredFile:
-        """Open a file that is intact as far as it is read. The caller closes it."""
+        """Open a finished file whose reads return only intact bytes. The caller closes it.
+
+        Raises `NotFound` if it is missing, `Conflict` if it has changed, and `Unavailable` if its disk is away.
+        """
         file = await read_in_thread(self.open_now, manifest_id, number)
         limit = BLOCK_BYTES if file.matches_fingerprint else CHECKED_AT_ONCE_BYTES
         if file.is_trusted or (file.matches_mtime and file.entry.size > limit):
@@ -181,17 +202,23 @@ class CheckedFiles:
         return await read_in_thread(self.open_now, manifest_id, number)
 
     def open_now(self, manifest_id: str, number: int, *, reread: bool = False) -> StoredFile:
-        """Like `open`, but blocking, and any comparison is left to the reading."""
+        """Open a finished file without reading it first; its blocks are checked when they are read. Blocking.
+
+        With `reread`, a file is opened even if it was found changed before.
+        """
         if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
             raise self.unknown()
         return self.open_entry(manifest_id, number, entry, reread=reread)
 
     def open_entry(self, manifest_id: str, number: int, entry: ManifestFile, *, reread: bool = False) -> StoredFile:
-        """Like `open_now`, with the entry from a check. Looking it up takes longer than reading a small file."""
+        """Open a file like `open_now`, but with its row at hand. A lookup takes longer than reading a small file."""
         return self._open(entry, lambda: self._manifests.note_damage(manifest_id, number, entry), reread=reread)
 
     async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:
-        """Return the first bytes of a range, at least one. If the file `is_suspect`, its fingerprint proves nothing."""
+        """Return bytes of a finished file from `offset` on: at least one, and up to `length`.
+
+        If the file `is_suspect`, they are compared with their digest even if the fingerprint matches.
+        """
 
         def read() -> bytes:
             with closing(self.open_now(manifest_id, number)) as file:
@@ -218,10 +245,12 @@ class CheckedFiles:
         return LocalFile(await read_in_thread(open_file))
 
     def _look(self, manifest_id: str, depth: Depth = Depth.QUICK, numbers: Collection[int] = ALL_NUMBERS) -> Findings:
+        """Check files without reading them. Those that `depth` doesn't allow to trust go into `Findings.unsure`. Blocking."""
         findings, opened = Findings(self._manifests.files_of(manifest_id, numbers), {}, []), None
         for number, entry in findings.files.items():
             folder = entry.path.rpartition("/")[0]
-            with suppress(OSError, ValueError):  # one system call is enough in a folder that is known not to lead out
+            # Once a file in a folder was opened safely, no symlink leads out there, and `lstat` is enough for the others.
+            with suppress(OSError, ValueError):
                 status = os.lstat(f"{self._root}/{entry.path}") if folder == opened and entry.claim else None
                 if (
                     status
@@ -232,7 +261,8 @@ class CheckedFiles:
             try:
                 with closing(self._open(entry)) as file:
                     opened = folder
-                    if not (file.matches_fingerprint if depth is Depth.QUICK else file.is_trusted):
+                    is_sure = file.matches_fingerprint if depth is Depth.QUICK else file.is_trusted
+                    if not is_sure:
                         findings.unsure.append(number)
             except AriaClusterError as fault:
                 findings.faults[number] = fault
@@ -241,7 +271,11 @@ class CheckedFiles:
     def _open(
         self, entry: ManifestFile, on_changed: Callable[[], None] = lambda: None, *, reread: bool = False
     ) -> StoredFile:
-        """`on_changed` is called if reading finds a change. `reread`: ignore that the file was found changed before."""
+        """Open the file of a row if it may be intact, or else raise `NotFound`, `Conflict` or `Unavailable`. Blocking.
+
+        `on_changed` is called if a later read finds a change. With `reread`, a file is opened even if it was found changed
+        before.
+        """
 
         def changed() -> Conflict:
             on_changed()
@@ -269,7 +303,10 @@ class CheckedFiles:
         return Conflict(CHANGED, name=entry.path, node=self._node_name)
 
     async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
-        """Compare the file with the digests that it has, and note the result. `NotReady` if it changes meanwhile."""
+        """Read a file, compare it with its known digests, and record the result in the manifest's index.
+
+        Raises `Conflict` if it differs, and `NotReady` if it changes while it is read.
+        """
         with closing(await read_in_thread(lambda: self.open_now(manifest_id, number, reread=True))) as file:
             entry, is_same = file.entry, True
             for at in range(0, len(entry.digests), BLOCKS_PER_STEP * DIGEST_BYTES):
@@ -314,7 +351,10 @@ class CheckedFiles:
                 return entry.digests
 
     async def hash(self, manifest_id: str, pause: Callable[[float], Awaitable[None]] | None = None) -> None:
-        """Hash the files that are intact and lack digests, and save these. `pause` gets the seconds of each step."""
+        """Compute and save the missing digests of a manifest's intact files.
+
+        `pause` is awaited after each step, with the seconds that the step has taken.
+        """
         numbers = await read_in_thread(self._manifests.unhashed_numbers, manifest_id)
         for number, entry in (await read_in_thread(self._manifests.files_of, manifest_id, numbers)).items():
             with suppress(NotFound, Conflict):
@@ -327,7 +367,10 @@ class CheckedFiles:
         await read_in_thread(self._manifests.save_digests, manifest_id)
 
     def _hash_more(self, manifest_id: str, number: int, block: int) -> ManifestFile | None:
-        """Return the file with more digests if it needs them. None if those that it has must be compared first."""
+        """Hash the next blocks of a file unless `block` has its digest already, and return its row. Blocking.
+
+        The result is None if the file's fingerprint has changed, so that its existing digests must be compared first.
+        """
         with closing(self.open_now(manifest_id, number)) as file:
             entry, known = file.entry, len(file.entry.digests) // DIGEST_BYTES
             if entry.is_hashed or known > block:
@@ -342,7 +385,10 @@ class CheckedFiles:
 
     @contextmanager
     def unlinking(self, manifest_id: str) -> Iterator[Callable[[str], None]]:
-        """Yield an `unlink` for staged files, which may be hard links to the published files of this manifest. Blocking."""
+        """Yield an `unlink` function for staged files, which may be hard links to published files of this manifest. Blocking.
+
+        The function renews the fingerprint of a published file whose ctime it changes.
+        """
 
         def unlink(path: str) -> None:
             if linked := by_fingerprint.get(fingerprint_of(os.lstat(path))):
@@ -350,10 +396,11 @@ class CheckedFiles:
             else:
                 os.unlink(path)
 
-        with self._manifests.current():  # no other check may see the new fingerprints before they are noted
-            by_fingerprint = {one.fingerprint: (n, one) for n, one in self._manifests.files_of(manifest_id).items()}
+        with self._manifests.current():  # No other check may see the new fingerprints before they are recorded.
+            files = self._manifests.files_of(manifest_id)
+            by_fingerprint = {file.fingerprint: (number, file) for number, file in files.items()}
             yield unlink
-            with suppress(OSError):  # other nodes of this folder may need them, too
+            with suppress(OSError):  # Other nodes of this folder may need the new fingerprints, too.
                 self._manifests.save_digests(manifest_id)
 
     def _remove_hard_link(self, link: str, manifest_id: str, number: int, entry: ManifestFile) -> None:
@@ -374,13 +421,15 @@ class CheckedFiles:
 
 
 def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
+    """Return whether the blocks of the file from number `first` on have these digests. Blocking."""
     try:
         return block_digests(file.descriptor, file.entry.size, first, len(digests) // DIGEST_BYTES) == digests
     except OSError as error:
         if error.errno != errno.EIO:
             raise
-        return False  # a bad sector, or a file system that has found a wrong checksum itself
+        return False  # EIO means a bad sector, or that the file system has found a wrong checksum itself.
 
 
 async def read_in_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Run a function that reads from the disk in a thread, and convert its `OSError` to `Unavailable`."""
     return await in_thread("storage.cannot_read", work, *arguments)

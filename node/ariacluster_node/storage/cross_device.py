@@ -16,9 +16,10 @@ from ariacluster_node.storage.safe_paths import list_tree, remove, sync_path
 
 
 def rename_or_copy(source: Path, target: Path, rename: Callable[[Path], bool]) -> bool:
-    """Move a file or folder with `rename`, which returns whether it has given a path the name `target`.
+    """Move a file or folder to `target` with `rename`, and return False if that name is taken. Raises `OSError`.
 
-    After EXDEV, rename a hidden copy beside the target instead, so that it still appears at once. Raises `OSError`.
+    `rename` gets the path to move, and returns whether it has succeeded. After EXDEV, a hidden copy is made beside the
+    target and renamed instead, so that the target still appears atomically.
     """
     try:
         return rename(source)
@@ -36,7 +37,7 @@ def rename_or_copy(source: Path, target: Path, rename: Callable[[Path], bool]) -
     finally:
         remove(copy)
     sync_path(target.parent)
-    # A crash must not leave a part of the source, which the next try would publish.
+    # Rename the source before deleting it: a crash must not leave a part of it, which the next try would publish.
     os.rename(source, spent)
     remove(spent)
     return True

@@ -21,22 +21,24 @@ from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.system.disk_space import DiskSpace, disk_space
 
 RECOUNT_S = 5.0
-"""Seconds for which a status report may use an old count of the bytes that have arrived."""
+"""Seconds for which a status report may use an old count of the bytes that have been written for a reservation."""
 
 MIN_SHARED_BYTES = 1_000_000
-"""Smaller reservations are over before other nodes need to know them."""
+"""Smaller reservations are not announced at once to other nodes on this machine, because they end too soon to matter."""
 
 _STAT_BLOCK_BYTES = 512
 
 
 class NoRoom(Unavailable):
-    """`needed` bytes don't fit. Only `available` do, which is negative if the disk has less than `min_free` left."""
+    """The error that a disk has too little space for a reservation."""
 
     def __init__(self, needed: int, available: int, min_free: int, *, is_main_disk: bool) -> None:
         free, reserve = format_size(max(0, available)), format_size(min_free)
         super().__init__(NO_ROOM, size=format_size(needed), free=free, reserve=reserve)
         self.needed = needed
+        """The bytes that were asked for."""
         self.available = available
+        """The bytes that would fit. Negative if the disk has less than `min_free` left."""
         self.is_main_disk = is_main_disk
         """False for a further disk below the download folder, whose free space the leader doesn't know."""
 
@@ -51,21 +53,26 @@ class DiskAccount:
 
     def __init__(self, root: Path) -> None:
         self.min_free: Callable[[], int] = lambda: 0
+        """Returns the bytes that must stay free.
+
+        It is set after construction, because the storage is opened before the node knows the cluster's settings.
+        """
         self.measure: Callable[[Path], DiskSpace] = disk_space
+        """Returns the space of a folder's disk. Tests and simulations replace it."""
         self.ledger: SharedLedger | None = None
-        """Makes it one account with those of the other nodes on this machine."""
+        """Shares the reservations with other nodes on this machine. It is set afterwards, so that tests have none."""
         self._root = root
         self._has_neighbors = False
-        """Other nodes had reservations when the ledger was last read."""
+        """Whether other nodes on this machine had reservations when the ledger was last read."""
         self._devices: dict[Reservation, int] = {}
-        """The open reservations with their disks."""
+        """The device number of each open reservation."""
         self._locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
-        """One per disk, so that a share that hangs delays no other disk."""
+        """One lock per device, so that a network share that hangs delays no other disk."""
 
     def grow(self, reservation: "Reservation", at_least: int = 0, more: int = 0, *, is_optional: bool = False) -> int:
         """Grow a reservation to `at_least` bytes and then by `more`, and return by how much it has grown. Blocking.
 
-        Raises `NoRoom`, unless it `is_optional`: then it gets as much as there is.
+        Raises `NoRoom` if that doesn't fit. If the growth `is_optional`, the reservation gets as much as there is instead.
         """
         folder = reservation.folders[0]
         device = _device_of(folder)
@@ -93,23 +100,27 @@ class DiskAccount:
                     reservation.granted -= growth
                     self._publish(device)
                     raise self._no_room(folder, needed, available)
-            if reservation.is_closed:  # Its owner has ended while this thread was running.
+            if reservation.is_closed:  # The reservation was closed while this thread was running.
                 self.forget(reservation)
             return growth
 
     def check_write(self, folder: Path, length: int) -> None:
-        """Raise `NoRoom` if these bytes would break `min_free`, because another program has taken their space. Blocking."""
+        """Raise `NoRoom` if writing `length` bytes would leave less than `min_free`. Blocking.
+
+        That can happen despite a reservation, if another program has taken the space.
+        """
         available = self._usable_bytes(folder)
         if length > max(0, available):
             raise self._no_room(folder, length, available)
 
     def forget(self, reservation: "Reservation") -> None:
+        """Stop counting a reservation, which frees its space for others."""
         self._devices.pop(reservation, None)
 
     async def reserved_besides_tasks(self) -> int:
-        """Return the bytes that copies and other nodes will still write to the main disk, and update the ledger.
+        """Return the bytes that copies and this machine's other nodes will still write to the main disk. Update the ledger.
 
-        The leader knows what this node's tasks will write.
+        This node's own downloads are left out, because the leader already counts them.
         """
         is_idle = not (self._devices or self._has_neighbors or (self.ledger and self.ledger.published))
         return 0 if is_idle else await in_thread("storage.cannot_read", self._recount)
@@ -119,7 +130,8 @@ class DiskAccount:
         for reservation in devices:
             if time.monotonic() - reservation.counted_at > RECOUNT_S:
                 reservation.count_arrived()
-        for device in {*devices.values(), *(self.ledger.published if self.ledger else ())}:
+        published = self.ledger.published if self.ledger else ()
+        for device in {*devices.values(), *published}:
             with self._locks[device]:
                 self._publish(device)
         copies = (reservation for reservation, device in devices.items() if reservation.is_copy and device == main_disk)
@@ -149,7 +161,11 @@ class DiskAccount:
         return disk.free - self._min_free_on(folder, disk)
 
     def _min_free_on(self, folder: Path, disk: DiskSpace) -> int:
-        """A further disk that is smaller than `min_free`, such as a small stick, could otherwise never get a file."""
+        """Return the bytes that must stay free on the folder's disk.
+
+        That is 0 for a further disk that is smaller than `min_free`, such as a small USB stick, which could otherwise never
+        get a file.
+        """
         return 0 if disk.total <= self.min_free() and not self._is_on_main_disk(folder) else self.min_free()
 
     def _is_on_main_disk(self, folder: Path) -> bool:
@@ -161,16 +177,19 @@ class DiskAccount:
 
 
 class Reservation:
-    """Room for the files that arrive in `folders`, on the disk of the first one. It starts empty. Call `close` in the end."""
+    """Reserved disk space for the files that are written into `folders`, on the disk of the first folder.
+
+    It starts with a size of 0. Call `close` in the end.
+    """
 
     def __init__(self, account: DiskAccount, folders: Sequence[Path], *, is_copy: bool = False) -> None:
         self.account = account
         self.folders = folders
         self.is_copy = is_copy
-        """It is not for a task that is assigned to this node."""
+        """Whether the space is for a copy, and not for a task that is assigned to this node."""
         self.is_closed = False
         self.granted = 0
-        """All bytes that it has ever got. Only the account changes this, under the disk's lock."""
+        """The sum of all bytes that were ever granted. Only the account changes this, under the disk's lock."""
         self.arrived = 0
         """The bytes that `folders` took on the disk at `counted_at` (monotonic seconds)."""
         self.counted_at = time.monotonic()
@@ -183,29 +202,30 @@ class Reservation:
 
     @property
     def missing(self) -> int:
+        """The reserved bytes that have not been written yet."""
         return max(0, self.size - self.arrived)
 
     async def grow_to(self, size: int) -> None:
-        """Raises `NoRoom`."""
+        """Grow the reservation to `size` bytes, if it is smaller. Raises `NoRoom`."""
         if size > self.size:
             await in_thread("storage.cannot_write", self.account.grow, self, size)
 
     async def add(self, length: int) -> None:
-        """Raises `NoRoom`."""
+        """Grow the reservation by `length` bytes. Raises `NoRoom`."""
         if length > 0:
             await in_thread("storage.cannot_write", self.account.grow, self, 0, length)
 
     async def add_up_to(self, length: int) -> int:
-        """Add as many of these bytes as fit, and return their number."""
+        """Grow the reservation by as many of `length` bytes as fit, and return their number."""
         return await in_thread("storage.cannot_write", lambda: self.account.grow(self, more=length, is_optional=True))
 
     def release(self, length: int) -> None:
-        """Note that files with so many bytes have left `folders`."""
+        """Shrink the reservation, because files with `length` bytes have left `folders`."""
         self._released += min(length, self.size)
         self.arrived = 0
 
     def count_arrived(self) -> None:
-        """Blocking."""
+        """Measure how much disk space the files in `folders` take now, and store it in `arrived`. Blocking."""
         released = self._released
         arrived = sum(map(allocated_bytes, self.folders))
         # A file that was published meanwhile may be in the count, but is no longer in `size`.
@@ -213,6 +233,7 @@ class Reservation:
         self.counted_at = time.monotonic()
 
     def close(self) -> None:
+        """End the reservation, and free the space that it has not used."""
         self.is_closed = True
         self.account.forget(self)
 

@@ -34,12 +34,16 @@ T = TypeVar("T")
 TASK_ID = re.compile(r"[0-9a-f]{16}")
 
 SAVED_FILE = "download-folder.json"
-"""In the data folder."""
+"""The file in the node's data folder that remembers the marker of its download folder."""
 
 FOLDER_FULL = "health.folder_full"
+"""The message code for a download folder whose disk is full."""
 
 _TRIAL_FILES, _TRIAL_BYTES = 8, 32 * 1024
-"""More than a download needs to begin, and more than a piece of the reserve frees."""
+"""The number and the size of the files with which a node tests that it can write again.
+
+That is more than a download needs to begin, and more than is freed by releasing one piece of the disk reserve.
+"""
 
 _DISKS = f"{STAGING}/disks"
 _ID = re.compile(r"[0-9a-f]{16}")
@@ -47,17 +51,19 @@ _TEXT = b"Aria Cluster recognizes its download folder by the name of this file. 
 
 
 class _SavedMarkers(msgspec.Struct, frozen=True, kw_only=True):
-    """`markers`: the id of the marker by the path of the download folder. A node may go back to an earlier folder."""
+    """The content of `SAVED_FILE`."""
 
     v: int = 1
     markers: dict[str, str]
+    """The id of the marker for each path that has been this node's download folder. A node may go back to an earlier one."""
 
 
 class Marker:
-    """The marker of the download folder `root`, remembered in the file `saved_file`. `id`: empty until there is one."""
+    """The file that identifies the download folder `root`, and shows that it is mounted. Its id is stored in `saved_file`."""
 
     def __init__(self, root: Path, saved_file: Path) -> None:
         self.id = ""
+        """The id of the download folder. Empty until the marker has been read or created."""
         self._root = root
         self._saved_file = saved_file
 
@@ -102,9 +108,9 @@ class Marker:
 
 
 class DownloadFolder:
-    """The folder `root` as one node uses it. Several nodes can share it; each has its own staging folder in it.
+    """The download folder `root` as one node uses it. Several nodes can share it; each has its own staging folder in it.
 
-    `saved_file`: file that records the folder's marker.
+    `saved_file` is where the node remembers the folder's marker.
     """
 
     def __init__(self, root: Path, node_id: str, saved_file: Path) -> None:
@@ -113,12 +119,13 @@ class DownloadFolder:
         self.marker = Marker(root, saved_file)
 
     def of_task(self, task_id: str) -> Path:
+        """Return the path of a task's staging folder. Raises `Unavailable` if the id is malformed."""
         if not TASK_ID.fullmatch(task_id):
             raise Unavailable("storage.task_id", id=repr(task_id))
         return self.staging / task_id
 
     def data_of(self, task_id: str) -> Path | None:
-        """Return the task's data folder, or None. Raises `Unavailable` if the path contains a symlink."""
+        """Return the folder to which aria2 writes the task, or None if it is missing. Raises `Unavailable` for a symlink."""
         folder = self.of_task(task_id)
         if self.has_staging() and real_folder(folder) and real_folder(folder / DATA):
             return folder / DATA
@@ -151,7 +158,7 @@ class DownloadFolder:
                         log.warning("partial downloads left behind", folder=str(earlier), advice=advice)
 
     def adopt_staging(self, nodes: Iterable[str]) -> None:
-        """See `DownloadStorage`."""
+        """Move the tasks' staging folders of these former node ids into this node's, on all disks. Existing ones stay."""
         self.make_staging()
         for node in filter(_ID.fullmatch, set(nodes) - {self.staging.name}):
             for own in self.stagings():
@@ -165,19 +172,20 @@ class DownloadFolder:
         """Create a folder with the permissions of the download folder, because nodes of other users may share it."""
         with suppress(FileExistsError):
             folder.mkdir()
-            with suppress(PermissionError):  # a file system without permissions
+            with suppress(PermissionError):  # Some file systems have no permissions.
                 folder.chmod(stat.S_IMODE(self.root.stat().st_mode))
             sync_path(folder.parent)
 
     def require_marker(self) -> str:
-        """Return the folder's id. Raises `Unavailable` if it is away."""
+        """Return the download folder's id. Raises `Unavailable` if the folder is not mounted or was replaced."""
         self.make_staging()
         return self.marker.id
 
     def check_disk(self, dir: str, *, may_be_new: bool = True) -> str:
-        """Return the folder in which the disk of `dir` has or gets its marker; empty for the download folder's own disk.
+        """Check that the disk of `dir` is mounted, and return the folder for its marker, relative to the download folder.
 
-        Raises `Unavailable` if that disk is away; unless it `may_be_new`, also if another one is mounted over it.
+        The result is empty for the download folder's own disk. Raises `Unavailable` if the disk is not mounted. Unless
+        `may_be_new` is set, it also does so for an unknown disk, which may be mounted over the expected files.
         """
         self.require_marker()
         real = Path(os.path.realpath(self.root / dir)) if dir and "\0" not in dir else None
@@ -194,21 +202,24 @@ class DownloadFolder:
                     )
                 top, is_new = place, False
             elif here.is_dir() and (_is_other_disk(above, here) or (is_new and not os.access(above, os.W_OK))):
-                top, is_new = place, True  # the top of a disk often belongs to root
+                top, is_new = place, True  # The top of a disk often belongs to root, so use a writable folder below.
             above = here
         if is_new and not may_be_new:
             raise Unavailable("storage.disk_covered", folder=self.root / top)
         return top
 
     def add_disk(self, place: str) -> None:
-        """Give the disk at `place` a marker and remember it, unless that was done."""
+        """Give the further disk at the relative path `place` a marker and record it, unless it is known already."""
         if place and place not in self._disks():
             self.make_shared(self.root / place / STAGING)
             self.make_shared(self.root / _DISKS)
             write_durably(self.root / _DISKS / _make_marker(self.root / place), os.fsencode(place))
 
     def staging_for(self, dir: str) -> Path:
-        """Return this node's staging folder on the disk of `dir`, from which a rename reaches it. Raises like `check_disk`."""
+        """Return this node's staging folder on the disk of `dir`, so that files can be renamed from there into `dir`.
+
+        Raises the errors of `check_disk`.
+        """
         if not (place := self.check_disk(dir)):
             return self.staging
         self.add_disk(place)
@@ -221,7 +232,7 @@ class DownloadFolder:
         return [self.staging, *(self.root / place / STAGING / self.staging.name for place in self._disks())]
 
     def _disks(self) -> dict[str, list[str]]:
-        """Return the markers of further disks by their place."""
+        """Return the marker ids of the further disks, by their path below the download folder."""
         disks: dict[str, list[str]] = {}
         with suppress(FileNotFoundError):
             for marker in filter(_ID.fullmatch, os.listdir(self.root / _DISKS)):
@@ -231,7 +242,7 @@ class DownloadFolder:
         return disks
 
     def problem(self, *, after_error: bool = False) -> str:
-        """See `DownloadStorage`."""
+        """Return why this node cannot download into the folder now; empty if it can. With `after_error`, also try to write."""
         try:
             self.make_staging()
             if not all(os.access(path, os.R_OK | os.W_OK | os.X_OK) for path in (self.root, self.staging)):
@@ -278,8 +289,10 @@ def _has_marker(place: Path, marker: str) -> bool:
 
 
 def _make_marker(place: Path) -> str:
-    """Return the marker in `place`, which gets one if it has none. Nodes that start together agree: a folder can be renamed
-    only onto one that is missing or empty."""
+    """Create a marker in the folder `place` unless it has one, and return the marker's id.
+
+    Nodes that start together get the same id, because a folder can only be renamed onto one that is missing or empty.
+    """
     marker = secrets.token_hex(8)
     new = place / f"{FOLDER_MARKER}-{marker}"
     new.mkdir()
@@ -289,19 +302,20 @@ def _make_marker(place: Path) -> str:
         sync_path(new.parent)
     except OSError:
         remove(new)
-        if not (
-            found := sorted(filter(_ID.fullmatch, os.listdir(place / FOLDER_MARKER)))
-            if (place / FOLDER_MARKER).is_dir()
-            else []
-        ):
+        existing = place / FOLDER_MARKER
+        found = sorted(filter(_ID.fullmatch, os.listdir(existing))) if existing.is_dir() else []
+        if not found:
             raise
         return found[0]
     return marker
 
 
 def _is_other_disk(above: Path, folder: Path) -> bool:
-    """Return whether no rename leads from a folder to one in it. Bind mounts have the same device number, but Linux refuses a
-    rename between them before it looks for the file."""
+    """Return whether `folder` is on another mount than its parent `above`, so that files can't be renamed between them.
+
+    Bind mounts have the same device number. They are detected by renaming a file that doesn't exist, because Linux refuses
+    a rename between mounts before it looks for the file.
+    """
     try:
         os.rename(above / f"{STAGING}-none", folder / f"{STAGING}-none")
     except OSError as error:
@@ -311,8 +325,10 @@ def _is_other_disk(above: Path, folder: Path) -> bool:
 
 
 async def in_thread(error_code: str, work: Callable[..., T], *arguments: object) -> T:
-    """Run the function in a thread, and convert system errors to `Unavailable`. If cancelled, wait for its end, because the
-    caller's next step may close, delete or reuse its files."""
+    """Run a function in a thread, and convert its `OSError` to `Unavailable` with the message `error_code`.
+
+    If cancelled, still wait for the function to end, because the caller's next step may close, delete or reuse its files.
+    """
 
     def run() -> T:
         with as_unavailable(error_code):
@@ -331,5 +347,6 @@ def as_unavailable(error_code: str) -> Iterator[None]:
 
 
 def unavailable(error_code: str, error: OSError) -> Unavailable:
+    """Return an `Unavailable` with the message `error_code`, which names the system error and its file."""
     where = f" ({error.filename})" if error.filename else ""
     return Unavailable(error_code, error=f"{error.strerror or error}{where}")

@@ -30,11 +30,13 @@ from ariacluster_node.storage.safe_paths import (
 
 
 class _Emptied(NamedTuple):
-    """A folder in which a file was deleted, with `Manifest.dir` and `Naming.group_depth` of that file."""
+    """A folder in which a file was deleted, and which may be empty now."""
 
     folder: PurePosixPath
     dir: str
+    """The `Manifest.dir` of that file."""
     group_depth: int | None
+    """The `Naming.group_depth` of that file."""
 
 
 class FileDeleter:
@@ -64,7 +66,7 @@ class FileDeleter:
                 self._prune(*folder)
 
     def _prune(self, folder: PurePosixPath, dir: str, group_depth: int | None) -> None:
-        """Remove the folder and those above it while they are empty and belong to the task or its group. Sync the next one."""
+        """Remove the folder and its parents while they are empty and belong to the task. Sync the first that remains."""
         depth = len(PurePosixPath(dir).parts) if group_depth is None else group_depth
 
         def is_own(path: PurePosixPath) -> bool:
@@ -80,6 +82,7 @@ class FileDeleter:
     def _delete(
         self, manifest_id: str, numbers: Collection[int], proof: Proof | None, emptied: set[_Emptied]
     ) -> list[str]:
+        """Delete these files of a manifest, add their folders to `emptied`, and return the paths of the files that stay."""
         if (manifest := self._manifests.get(manifest_id)) is None:
             return []
         kept = []
@@ -102,7 +105,7 @@ class FileDeleter:
                 except NotFound:
                     if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
                         continue
-                    # After a crash, the version that it was about to replace may still be there.
+                    # After a crash, the older version that this file was about to replace may still be there.
                     if entry.replaces and (proof is None or entry.digests in proof.contents):
                         with suppress(FileNotFoundError, NotFound, NotReady):
                             self._unlink_unchanged(entry.path, entry.replaces)
@@ -111,14 +114,17 @@ class FileDeleter:
         return kept
 
     def _delete_file(self, manifest: Manifest, number: int, proof: Proof | None) -> bool:
-        """Return False if the file stays, although it is the manifest's."""
+        """Delete one file if the rules allow it. Return False if it stays although it belongs to the manifest.
+
+        A file whose owner attribute names another manifest stays, too, but counts as done.
+        """
         with closing(self._open_now(manifest.id, number)) as file:
             if has_other_owner(file.descriptor, manifest.id, manifest.former_id, file.entry.written_by):
                 return True
             return self._unlink(file, proof)
 
     def _delete_left_over(self, group: Manifest, path: str) -> None:
-        """Delete a file that no row of the group stands for, if it has written or inherited it, and nobody has touched it."""
+        """Delete a file that the group no longer lists, if the group has written or inherited it and it is unchanged."""
         owners = self._manifests.owners_of(path)
         if not owners or is_used_by_others(group, owners):
             return
@@ -128,11 +134,15 @@ class FileDeleter:
                 self._unlink_unchanged(path, writer.file.fingerprint)
 
     def _is_lent(self, manifest: Manifest, entry: ManifestFile, proof: Proof | None) -> bool:
-        """Return whether a manifest that stays has borrowed the file. Without `proof`, all those of its own task go."""
+        """Return whether the file must stay because a task that is still in the list has borrowed it.
+
+        Without a `proof`, the whole task is being deleted, so its own other manifests don't count.
+        """
         borrowers = (owner for owner in self._manifests.owners_of(entry.path) if owner.file.is_borrowed)
         return any(owner.fate is Fate.LISTED and (proof or owner.head.task != manifest.task) for owner in borrowers)
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
+        """Delete an open file if it is unchanged and the `proof`, if there is one, covers it. Return whether it was deleted."""
         entry = file.entry
         if entry.is_doubted or not file.matches_mtime:
             return False
@@ -146,13 +156,14 @@ class FileDeleter:
         return True
 
     def _unlink_unchanged(self, path: str, fingerprint: str) -> None:
+        """Delete the file at `path` if it still has this fingerprint. Otherwise raise `NotReady`."""
         folder, name = open_parent(self._root, path)
         try:
             if fingerprint_of(os.stat(name, dir_fd=folder, follow_symlinks=False)) != fingerprint:
                 raise NotReady("file_error.changing", name=path)
             os.unlink(name, dir_fd=folder)
         except FileNotFoundError:
-            pass  # another node of this folder was faster
+            pass  # Another node of this folder has deleted it first.
         except OSError as error:
             error.filename = os.fspath(self._root / path)
             raise

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -34,48 +35,77 @@ from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Trans
 log = structlog.get_logger()
 
 _COMPLETE = "whole"
-"""File that marks a download as complete, see `_Mark`."""
+"""The name of the file in a task's staging folder that marks the download as complete. It contains a `_Mark`."""
 
 _LINKS = "twin"
-"""Folder with hard links to the data, or copies if the disk has none. They are published while aria2 seeds the originals."""
+"""The folder in a task's staging folder with hard links to a torrent's files, or copies if the disk has no hard links.
+
+These are published, while aria2 goes on seeding the originals.
+"""
 
 _SAVED_METADATA = re.compile(r"[0-9a-f]{40}\.torrent")
-"""The file of `bt-save-metadata`. It comes last, so that the content keeps its numbers and gives the task its name."""
+"""Matches the torrent file that aria2 writes for `bt-save-metadata`.
+
+That file is sorted last, so that the content keeps its file numbers and gives the task its name.
+"""
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 _PROCESS_ID = secrets.token_hex(8)
 
 _SYNC_THREADS = 4
-"""Downloads that are synced concurrently. That keeps up with aria2, which syncs them one by one. More threads would only
-compete with the event loop for Python's global lock."""
+"""How many downloads are synced concurrently.
+
+That keeps up with aria2, which syncs them one by one. More threads would only compete with the event loop for Python's
+global lock.
+"""
 
 _MAX_SYNCS = 16
-"""Concurrent fsyncs, those of copies included. They share the disk's flushes, for which aria2 waits, too."""
+"""The most concurrent fsyncs, including those of copies. They share the disk's flushes, for which aria2 waits, too."""
 
 SYNC_POOL = ThreadPoolExecutor(_MAX_SYNCS, "fsync")
-"""Its threads stay, because starting one takes milliseconds while the event loop holds Python's global lock."""
+"""The threads for fsyncs. They are kept, because starting one takes milliseconds while the event loop is busy."""
 
 
 class _Mark(msgspec.Struct, frozen=True):
-    """What a complete download was asked for (`StagingFolder.content_hash`), and its files. Until they are synced, it has the
-    boot id and is valid only until the next reboot."""
+    """The record in a staging folder that its download is complete, so that a restart can still publish it."""
 
     content: int | None
+    """See `StagingFolder.content_hash`."""
     files: tuple[StagedFile, ...]
     boot: str = ""
+    """The boot id while the files are not synced yet, which makes the mark invalid after a reboot. Empty once they are."""
 
 
 class _Sync(msgspec.Struct):
-    """The fsync of one download. A failure is remembered, because Linux reports a lost write only once."""
+    """The outcome of syncing one download. A failure is remembered, because Linux reports a lost write only once."""
 
     is_done: bool = False
     has_failed: bool = False
 
 
+class _Copied(NamedTuple):
+    """Copies of a download's files that are published in place of the originals."""
+
+    folder: Path
+    """The hidden folder that has the copies, named by their numbers."""
+    listing: Listing
+    """The files with the digests that were computed while copying."""
+
+
+class _Described(NamedTuple):
+    """A synced download: its manifest without paths, and its files in the same order."""
+
+    manifest: Manifest
+    files: list[StagedFile]
+
+
 class FinishedDownloads:
-    """Publishes the downloads of one node. Blocking, except for `copy_to_disk`. The caller holds the locks of the tasks, except
-    for that and `sync`, which take long."""
+    """Publishes the downloads that this node has completed.
+
+    All methods block, except `copy_to_disk`. The caller holds the locks of the tasks, except for `copy_to_disk` and `sync`,
+    which take long.
+    """
 
     def __init__(
         self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, account: DiskAccount
@@ -86,23 +116,24 @@ class FinishedDownloads:
         self._publisher = publisher
         self._warned: set[str] = set()
         self._syncs: dict[str, _Sync] = {}
-        self._copied: dict[str, tuple[Path, Listing]] = {}
-        """The folder with copies of the task's files, and their digests."""
+        self._copied: dict[str, _Copied] = {}
+        """The downloads that `copy_to_disk` has copied and that are not published yet, by task id."""
 
     def receipt_of(self, task_id: str) -> Manifest | None:
         """Return the manifest that was made from the task's staging folder, whether that still exists or not."""
         return self.receipts_of([task_id]).get(task_id)
 
     def receipts_of(self, task_ids: Sequence[str]) -> dict[str, Manifest]:
-        """Like `receipt_of`, for many tasks. Return the manifests by task id."""
+        """Return the manifests that were made from the staging folders of these tasks, by task id."""
         own = [head for head in self._manifests.heads_of(*task_ids) if head.downloader == self._folder.staging.name]
         return {head.task: manifest for head in own if (manifest := self._manifests.get(head.id))}
 
     def has_lost_data(self, task_id: str) -> bool:
+        """Return whether syncing the task's download has failed, so that its bytes can't be trusted."""
         return self._syncs.get(task_id, _Sync()).has_failed
 
     def forget(self, task_id: str) -> None:
-        """Forget everything about the task's data, because it changes."""
+        """Forget that the task's download was synced or copied, because its data is about to change."""
         self._syncs.pop(task_id, None)
         self._copied.pop(task_id, None)
 
@@ -112,13 +143,13 @@ class FinishedDownloads:
             os.unlink(self._folder.of_task(task_id) / _COMPLETE)
 
     def inspect(self, task_id: str) -> StagingFolder:
-        """Return how far the task is published, after finishing a publication that a crash has interrupted."""
+        """Return the state of a task's staging folder. First finish a publication that a crash has interrupted."""
         manifest = None
         try:
             if (data := self._folder.data_of(task_id)) and (manifest := self.receipt_of(task_id)):
                 return StagingFolder(self._receipt(self._publisher.finish(manifest) if manifest.moves else manifest))
-        except Exception as error:  # one folder must not stop the scan of all
-            if task_id not in self._warned:  # log once; this runs repeatedly
+        except Exception as error:  # An error in one folder must not stop the scan of the others.
+            if task_id not in self._warned:  # Log only once, because the scan is repeated.
                 self._warned.add(task_id)
                 log.warning("publication not finished", task=task_id, error=str(error), exc_info=error)
             return StagingFolder(None, content_hash=manifest.content if manifest else None)
@@ -127,7 +158,7 @@ class FinishedDownloads:
         return StagingFolder(None, content_hash=mark.content if mark and is_there else None)
 
     def seed_folder(self, task_id: str) -> Path | None:
-        """See `DownloadStorage`."""
+        """Return the folder from which aria2 can seed the task. None if a file has changed, or the user has deleted all."""
         data, mark, manifest = self._folder.data_of(task_id), self._mark_of(task_id), self.receipt_of(task_id)
         if not (data and mark and manifest and len(mark.files) == len(manifest.files)):
             return None
@@ -137,13 +168,16 @@ class FinishedDownloads:
                 status = os.lstat(data / staged.path)
             except (FileNotFoundError, NotADirectoryError):
                 return None
-            # An edit of a published file also changes its hard link. A copy may have a rounded time, but can't do that.
+            # Editing a published file also changes the staged one if they are hard links. If the published file is a copy,
+            # edits can't reach the staged one, and the times may differ by rounding, so they are not compared.
             is_linked = status.st_nlink > 1
             if not is_unchanged(status, file.size, file.modified if is_linked else status.st_mtime_ns):
                 return None
             is_in_use = is_in_use or is_linked or os.path.lexists(self._folder.root / file.path)
         if not is_in_use:
-            self._folder.check_disk(manifest.dir)  # raises if the files only seem to be gone, because their disk is
+            self._folder.check_disk(
+                manifest.dir
+            )  # This raises if the files only seem gone because their disk is unmounted.
         return data if is_in_use else None
 
     def sync(self, request: PublishRequest) -> bool:
@@ -153,7 +187,7 @@ class FinishedDownloads:
         files = self._files_of(request)
         self._mark_complete(request, files, _boot_id())
         if self._sync(request.task_id, files) is not self._syncs.get(request.task_id):
-            return False  # the folder has been opened or discarded meanwhile
+            return False  # The staging folder has been opened again or discarded meanwhile.
         self._mark_complete(request, files)
         return True
 
@@ -162,56 +196,64 @@ class FinishedDownloads:
         return _names_of(request, self._files_of(request))
 
     async def copy_to_disk(self, request: PublishRequest) -> None:
-        """Copy the files to the disk of their `dir`, if that is another one or can't link a seed. Raises `Unavailable`."""
+        """Copy a download's files if publishing can't just rename or link them. Raises `Unavailable`.
+
+        That is so if their `dir` is on another disk, or if they go on seeding on a disk without hard links.
+        """
         task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
 
         def prepare() -> tuple[Path, Listing] | None:
             folder = self._folder.staging_for(request.dir) / task_id
             if folder == data.parent and request.seeding and not _has_hard_links(folder):
                 folder /= _LINKS
-            if folder in (data.parent, self._copied.get(task_id, (None,))[0]) or self.receipt_of(task_id):
+            copied = self._copied.get(task_id)
+            is_copied = copied is not None and copied.folder == folder
+            if folder == data.parent or is_copied or self.receipt_of(task_id):
                 return None
             files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
             folder.mkdir(exist_ok=True)
-            return folder, Listing(files=tuple(whole_file(path, one.st_size, one.st_mtime_ns) for path, one in files))
+            listed = (whole_file(path, status.st_size, status.st_mtime_ns) for path, status in files)
+            return folder, Listing(files=tuple(listed))
 
         if found := await in_thread("storage.cannot_publish", prepare):
             folder, listing = found
             with closing(Reservation(self._account, [folder])) as reservation:
                 listing = await Transfer(FolderSource(data, listing), IncomingFiles(folder, reservation)).run()
-            self._copied[task_id] = folder, listing
+            self._copied[task_id] = _Copied(folder, listing)
 
     def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        """Publish a batch. Raises `OSError` and `Unavailable` if all fail."""
+        """Publish downloads, and return a receipt or an error for each. Raises `OSError` or `Unavailable` if all fail."""
         known = self.receipts_of([request.task_id for request in requests])
         new = [request for request in requests if request.task_id not in known]
 
-        def describe(some: Sequence[PublishRequest]) -> dict[str, tuple[Manifest, list[StagedFile]] | Unavailable]:
+        def describe(some: Sequence[PublishRequest]) -> dict[str, _Described | Unavailable]:
             return {request.task_id: attempt("storage.cannot_write", self._describe, request) for request in some}
 
         # Several files are synced concurrently, so that they share a journal commit.
         parts = [new[start::_SYNC_THREADS] for start in range(min(_SYNC_THREADS, len(new)))]
         described = (SYNC_POOL.map if len(parts) > 1 else map)(describe, parts)
-        found = {task_id: one for part in described for task_id, one in part.items()}
+        found = {task_id: download for part in described for task_id, download in part.items()}
         results: dict[str, Manifest | Unavailable] = dict(known)
         reserved: set[str] = set()
         for request in new:
-            if isinstance(one := found[request.task_id], Unavailable):
-                results[request.task_id] = one
+            download = found[request.task_id]
+            if isinstance(download, Unavailable):
+                results[request.task_id] = download
             else:
-                results[request.task_id] = attempt("storage.cannot_publish", self._plan, request, *one, reserved)
-        pending = [one for one in results.values() if isinstance(one, Manifest) and (one.moves or not one.stamp)]
+                results[request.task_id] = attempt("storage.cannot_publish", self._plan, request, *download, reserved)
+        manifests = (result for result in results.values() if isinstance(result, Manifest))
+        pending = [manifest for manifest in manifests if manifest.moves or not manifest.stamp]
         published = attempt("storage.cannot_write", self._publisher.publish_all, pending)
         for index, manifest in enumerate(pending):
             results[manifest.task] = published if isinstance(published, Unavailable) else published[index]
         for request in new:
-            one = found[request.task_id]
-            if isinstance(results[request.task_id], Unavailable) and not isinstance(one, Unavailable):
-                self._mark_complete(request, one[1])
+            download = found[request.task_id]
+            if isinstance(results[request.task_id], Unavailable) and not isinstance(download, Unavailable):
+                self._mark_complete(request, download.files)
         ordered = (results[request.task_id] for request in requests)
-        return [one if isinstance(one, Unavailable) else self._receipt(one) for one in ordered]
+        return [result if isinstance(result, Unavailable) else self._receipt(result) for result in ordered]
 
-    def _describe(self, request: PublishRequest) -> tuple[Manifest, list[StagedFile]]:
+    def _describe(self, request: PublishRequest) -> _Described:
         """Sync the download, and return its manifest without paths."""
         folder = self._folder.of_task(request.task_id)
         if not (real_folder(folder) and real_folder(data := folder / DATA)):
@@ -221,8 +263,8 @@ class FinishedDownloads:
         sizes = [_size_of(data / file.path) for file in staged]
         digests = [b""] * len(staged)
         if copied := self._copied.get(request.task_id):
-            digests = [file.digests for file in copied[1].files]
-        elif sum(sizes) <= BLOCK_BYTES:  # this takes less time than the fsync
+            digests = [file.digests for file in copied.listing.files]
+        elif sum(sizes) <= BLOCK_BYTES:  # Hashing this little takes less time than the fsync, so do it now.
             digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
         names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (
@@ -240,7 +282,7 @@ class FinishedDownloads:
             files_hash=request.files_hash,
             naming=request.naming,
         )
-        return manifest, staged
+        return _Described(manifest, staged)
 
     def _plan(
         self, request: PublishRequest, manifest: Manifest, files: list[StagedFile], reserved: set[str]
@@ -248,11 +290,12 @@ class FinishedDownloads:
         folder = self._folder.of_task(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
         copied = self._copied.pop(request.task_id, None)
-        if copied and copied[0].is_relative_to(self._folder.staging_for(request.dir)):
-            folder = copied[0]
+        if copied and copied.folder.is_relative_to(self._folder.staging_for(request.dir)):
+            folder = copied.folder
             staged = {number: folder / str(number) for number in staged}
         elif request.seeding:
-            with suppress(OSError):  # the files matter more than seeding, which ends when it finds them gone
+            # If linking fails, publish the originals: the files matter more than seeding, which ends when they are gone.
+            with suppress(OSError):
                 staged = _linked(staged, folder / _LINKS)
         return self._publisher.plan(manifest, staged, folder, reserved)
 
@@ -275,9 +318,16 @@ class FinishedDownloads:
         )
 
     def _files_of(self, request: PublishRequest) -> list[StagedFile]:
-        """Return the files in the order of their numbers. After a restart, aria2 no longer knows them."""
-        files = request.files or (mark.files if (mark := self._mark_of(request.task_id)) else ())
-        if not (files := files or finished_files(self._folder.of_task(request.task_id) / DATA)):
+        """Return the files of a download in the order of their numbers.
+
+        After a restart, aria2 no longer knows them, so they come from the mark or from the data folder.
+        """
+        files = request.files
+        if not files and (mark := self._mark_of(request.task_id)):
+            files = mark.files
+        if not files:
+            files = finished_files(self._folder.of_task(request.task_id) / DATA)
+        if not files:
             raise Unavailable("storage.no_file")
         return sorted(files, key=lambda file: (bool(_SAVED_METADATA.fullmatch(file.name)), file.name.split("/")))
 
@@ -291,11 +341,11 @@ class FinishedDownloads:
     def _mark_complete(self, request: PublishRequest, files: Sequence[StagedFile], boot: str = "") -> None:
         mark = msgspec.json.encode(_Mark(request.content_hash, tuple(files), boot))
         path = self._folder.of_task(request.task_id) / _COMPLETE
-        with suppress(OSError):  # go on if the disk is full: the mark only matters if the node stops now
+        with suppress(OSError):  # Go on if the disk is full, because the mark only matters if the node stops now.
             path.write_bytes(mark) if boot else write_durably(path, mark)
 
     def _sync(self, task_id: str, files: Sequence[StagedFile]) -> _Sync:
-        """Sync the files once: doing that again takes seconds if they are many."""
+        """Sync a download's files unless that was done already, because repeating it takes seconds if there are many."""
         folder, state = self._folder.of_task(task_id), self._syncs.setdefault(task_id, _Sync())
         try:
             if state.has_failed:
@@ -321,7 +371,7 @@ def _linked(files: dict[int, Path], folder: Path) -> dict[int, Path]:
 
 
 def _has_hard_links(folder: Path) -> bool:
-    """Try to link the mark in a task's staging folder."""
+    """Return whether the disk of a task's staging folder supports hard links, by trying to link its mark file."""
     try:
         _linked({1: folder / _COMPLETE}, folder / "trial")
     except OSError:

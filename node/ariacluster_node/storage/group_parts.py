@@ -1,7 +1,7 @@
 """Publish the files of a group in parts: sync them, add their rows to its manifest, then link them. Blocking.
 
-A crash in between leaves rows whose files are missing, and those are fetched again. A file gets its exact name,
-or waits in `ORIGINALS` while another one has that.
+A part is a batch of files. A crash between the steps leaves rows whose files are missing, and those are fetched again.
+A file always gets its exact name. While another file has that name, it is displaced: stored in `ORIGINALS` instead.
 """
 
 import functools
@@ -22,7 +22,7 @@ from ariacluster.domain.name_conflicts import OTHER_CONTENT
 from ariacluster_node.storage.cross_device import rename_or_copy
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
-from ariacluster_node.storage.interface import BLOCK_BYTES, ORIGINALS, ManifestFile, NewFile
+from ariacluster_node.storage.interface import BLOCK_BYTES, NO_FILE, ORIGINALS, ManifestFile, NewFile
 from ariacluster_node.storage.manifests import Fate, Manifest, Manifests, Owner
 from ariacluster_node.storage.publisher import (
     Publisher,
@@ -47,13 +47,13 @@ from ariacluster_node.storage.safe_paths import (
 from ariacluster_node.storage.transfer import set_time
 
 SYNC_THREADS = 8
-"""Concurrent fsyncs share the disk's flushes."""
+"""How many threads sync the files of a part. Concurrent fsyncs are faster, because they share the disk's flushes."""
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
 class _Staged(NamedTuple):
-    """A file on the disk of its destination, and the row that it will have."""
+    """A file that is ready to be linked into place: its path on the destination's disk, and its future manifest row."""
 
     source: str
     row: ManifestFile
@@ -64,15 +64,18 @@ class Forecast:
     """The expected outcome for a group's new files whose paths are already taken. Other existing files stay as they are."""
 
     inherited: set[int] = field(default_factory=set)
-    """The numbers of the new files that need not be fetched."""
+    """The numbers of the new files that need not be fetched, because a removed group has left the same content."""
     overlaps: dict[int, int] = field(default_factory=dict)
-    """By number: the bytes that a new file needs only until it is published, because one of the two files goes then."""
+    """By number: the bytes that are freed when a new file is published, because it or the existing file is deleted then."""
     keeps_older: bool = False
-    """A file of an earlier download stays, because nobody has asked to replace it."""
+    """Whether a file of an earlier download stays beside its new version, because nobody has asked to replace it."""
 
 
 class PartPublisher:
-    """Publishes parts in one download folder. `incoming` returns a task's scratch folder on the disk of a `dir`."""
+    """Publishes batches of a group's files in one download folder.
+
+    `incoming` gets a task id and a `dir`, and returns the task's hidden scratch folder on the disk of that `dir`.
+    """
 
     def __init__(
         self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, incoming: Callable[[str, str], Path]
@@ -117,7 +120,7 @@ class PartPublisher:
         return errors
 
     def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
-        """Take over the files that a gone group has left with the same checksum or digests, and return their new rows."""
+        """Take over the `wanted` files that a removed group has left with the same content, and return their new rows."""
         rows = {}
         with self._manifests.current():
             old, claim = self._manifests.files_of(head.id, wanted), self._manifests.next_stamp()
@@ -134,7 +137,7 @@ class PartPublisher:
         return rows
 
     def forecast(self, head: Manifest, wanted: Mapping[int, ManifestFile], sizes: Mapping[int, int]) -> Forecast:
-        """Predict the outcome of `inherit` and `publish`. `sizes`: by number, the bytes of the file at a wanted path."""
+        """Predict what `inherit` and `publish` will do. `sizes` has the sizes of the files in the way, by number."""
         forecast = Forecast()
         with self._manifests.current():
             for number, size in sizes.items():
@@ -158,13 +161,13 @@ class PartPublisher:
         return self._publisher.has_its_bytes(owners[0].file)
 
     def discard_originals(self, group_id: str) -> None:
-        """Delete the displaced files of a group that is gone. Raises `OSError`."""
+        """Delete the files that a removed group has in `ORIGINALS`, on all disks. Raises `OSError`."""
         for staging in self._folder.stagings():
             originals = staging.parent.with_name(ORIGINALS)
             with self._publisher.folders_lock, suppress(Unavailable):
                 if real_folder(originals):
                     remove(originals / self._folder.of_task(group_id).name)
-                    with suppress(OSError):  # It has files of other groups.
+                    with suppress(OSError):  # The folder may still have files of other groups.
                         originals.rmdir()
 
     def _discard_original(self, path: str) -> None:
@@ -172,7 +175,7 @@ class PartPublisher:
         with self._publisher.folders_lock, suppress(OSError, NotFound, InvalidInput):
             above, name = open_parent(self._root, path)
             try:
-                with suppress(FileNotFoundError):  # It may have been moved to its place.
+                with suppress(FileNotFoundError):  # The file may have been moved to its usual path.
                     os.unlink(name, dir_fd=above)
             finally:
                 os.close(above)
@@ -183,7 +186,7 @@ class PartPublisher:
     def _stage(
         self, head: Manifest, files: Mapping[int, NewFile], errors: dict[int, Unavailable], cleanup: ExitStack
     ) -> dict[int, _Staged]:
-        """Choose the paths, and write and sync the files that are in memory."""
+        """Choose the paths of the files, and write and sync those that are in memory. Failures go into `errors`."""
 
         @functools.cache
         def scratch_in(incoming: Path) -> Path:
@@ -226,7 +229,11 @@ class PartPublisher:
         return staged
 
     def _plan(self, head: Manifest, file: _Staged, old: ManifestFile | None) -> ManifestFile:
-        """Return the row to record. It has a fingerprint if the file at its path can stay, because it is identical."""
+        """Decide what to do about an existing file at the new file's path, and return the row to record.
+
+        The row has a fingerprint if nothing needs to be moved, because the file at its path is identical. It has `replaces`
+        if that file is to be overwritten. `old` is the group's previous row with this number.
+        """
         row, target = file.row, f"{self._root}/{file.row.path}"
         if not os.path.lexists(target):
             return row
@@ -255,7 +262,10 @@ class PartPublisher:
         return self._displace(head, file, owners)
 
     def _displace(self, head: Manifest, file: _Staged, owners: list[Owner]) -> ManifestFile:
-        """Return the row of a file whose name another one keeps. Raises `Unavailable` if that is not just the user's choice."""
+        """Return the row for storing a file in `ORIGINALS`, because another file keeps its name.
+
+        In a keeper, raise `Unavailable` instead if the name belongs to a folder, or to a file of another task in the list.
+        """
         writer = owners[0] if owners and self._publisher.has_its_bytes(owners[0].file) else None
         is_listed = writer is not None and (writer.fate is Fate.LISTED or is_used_by_others(head, owners))
         if head.is_kept and (is_listed or (self._root / file.row.path).is_dir()):
@@ -268,7 +278,7 @@ class PartPublisher:
             status = os.lstat(self._root / path)
         except FileNotFoundError:
             return row
-        if os.path.samestat(status, os.lstat(file.source)):  # It has waited there before.
+        if os.path.samestat(status, os.lstat(file.source)):  # The file is already in `ORIGINALS`.
             return replace(row, fingerprint=fingerprint_of(status))
         return replace(row, replaces=fingerprint_of(status))
 
@@ -303,7 +313,7 @@ class PartPublisher:
             with suppress(FileNotFoundError):
                 if is_unchanged(status := os.lstat(target), file.row.size, file.row.modified):
                     return replace(file.row, fingerprint=fingerprint_of(status), replaces="")
-            return replace(file.row, replaces="")  # Somebody has already changed it.
+            return replace(file.row, replaces="")  # Somebody has already changed the file, so it gets no fingerprint.
 
         rows = {}
         with self._publisher.folders_lock:
@@ -313,20 +323,20 @@ class PartPublisher:
                 else:
                     rows[number] = moved
         for folder in changed:
-            with suppress(FileNotFoundError):  # Somebody has taken it away already.
+            with suppress(FileNotFoundError):  # Somebody has already moved the folder away.
                 sync_path(folder)
         return rows
 
 
 def with_error(row: ManifestFile | None, wanted: ManifestFile, error: str) -> ManifestFile:
-    """Return the row of a file that has failed to become `wanted`. An older version of the file stays as it is."""
+    """Return a row that records why the file `wanted` could not be fetched. An older version in `row` stays as it is."""
     if row is None or not row.path:
         row = ManifestFile(name=wanted.name, size=0, modified=0, changed_at=wanted.changed_at)
     return replace(row, error=error)
 
 
 def with_version(row: ManifestFile, other: ManifestFile) -> ManifestFile:
-    """Return the row as that of the same download as `other`, which has the same bytes."""
+    """Return `row` with the version, attempt, validator and checksum of `other`, which has the same bytes."""
     return replace(
         row,
         changed_at=other.changed_at,
@@ -355,14 +365,14 @@ def path_in(head: Manifest, row: ManifestFile) -> str:
 
 
 def without_place(row: ManifestFile) -> ManifestFile:
-    """Return the row of a displaced file as that of a `NewFile`."""
+    """Return the row of a displaced file without its current path, so that it can be published again as a `NewFile`."""
     return replace(row, path="", fingerprint="", replaces="", error="", is_displaced=False, yields_to_older=False)
 
 
 def as_removed(_number: int, row: ManifestFile | None) -> ManifestFile:
     """Return the row of a file that has left its group. It keeps its path, so that the file is replaced if it comes back."""
     if row is None or row.is_borrowed or not row.is_hashed:
-        return ManifestFile(name="", size=0, modified=0)
+        return NO_FILE
     return replace(row, name="")
 
 
@@ -389,7 +399,7 @@ def _sync_all(paths: Iterable[str]) -> None:
 
 
 def _move(row: ManifestFile, target: str, source: Path) -> bool:
-    """Move the file, unless another one than it `replaces` has its name."""
+    """Move `source` to `target`. Return False if the name is taken by a file other than the one that the row `replaces`."""
     with suppress(FileNotFoundError):
         if row.replaces and fingerprint_of(os.lstat(target)) == row.replaces:
             os.replace(source, target)

@@ -12,43 +12,55 @@ from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
 
 Reserve = Callable[[int, bool], Awaitable[None]]
-"""Reserves disk space for a download. Gets the bytes that its files take at least, and whether the server has announced
-them. Raises `Unavailable` if they don't fit."""
+"""A function that reserves disk space for a download, and raises `Unavailable` if there is too little.
 
-BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
-"""Each block of a file has its own SHA-256."""
+Its arguments are the bytes that the files take at least, and whether the server has announced that size.
+"""
+
+BLOCK_BYTES = 4 << 20
+"""Files are hashed in blocks of this size. Each block has its own SHA-256 digest."""
+
+DIGEST_BYTES = 32
 
 ORIGINALS = ".ariacluster-originals"
-"""If another file has the name of a group's file, that one waits in `ORIGINALS/TASK/PATH` on the same disk. Other nodes can
-get it from there."""
+"""The hidden folder for downloaded files of groups whose name is taken, for example by the user's edited version.
+
+Such a displaced file is stored as `ORIGINALS/TASK/PATH` on the same disk. Other nodes can fetch it from there.
+"""
 
 MAX_BATCH_FILES, MAX_BATCH_BYTES = 1_000, 4 * BLOCK_BYTES
 """Limits of a batch of small files, which is kept in memory."""
 
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
-    """What a download's manifest says about it. After a crash between publishing and the commit of `Complete`, the node
-    reports the files from it and does not download them again. `paths`: those of `result.files` in the folder `folder`.
-    `files_hash`: that of its `PublishRequest`."""
+    """The record that this node has published a download, made from its manifest.
+
+    After a crash between publishing and the commit of `Complete`, the node reports the files from the receipt instead of
+    downloading them again.
+    """
 
     attempt: int
     result: Result
     folder: str = ""
+    """The id of the download folder."""
     paths: tuple[str, ...] = ()
+    """The paths that `result.files` have actually got in that folder."""
     files_hash: int = 0
+    """See `PublishRequest.files_hash`."""
 
 
 class StagingFolder(NamedTuple):
-    """A task's staging folder on this node.
-
-    `is_rejected`: the receipt cannot complete the task, because the cluster refused it or the published files have
-    changed. `content_hash`: set while the download is complete but not published. It identifies what was requested
-    (`reconcile.content_hash`), so that the files are not published if the task has been edited since.
-    """
+    """The state of a task's staging folder on this node."""
 
     receipt: Receipt | None
+    """Set if the task's files have been published from this folder."""
     is_rejected: bool = False
+    """Whether the receipt can't complete the task, because the cluster has refused it or the published files have changed."""
     content_hash: int | None = None
+    """A hash of what was requested (`reconcile.content_hash`), set while the download is complete but not published.
+
+    It keeps the files from being published if the task has been edited since.
+    """
 
 
 class OpenRequest(NamedTuple):
@@ -59,93 +71,111 @@ class OpenRequest(NamedTuple):
 
 
 class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file to transfer: its relative path, its size, and the segments (offset, length) that the source has. `modified`: ns
-    since the epoch, 0 if it doesn't matter. `digests`: of its first blocks, as far as they are known. `fingerprint`:
-    of a finished file on the sender's disk."""
+    """A file that the source of a transfer offers."""
 
     path: str
+    """A relative path."""
     size: int
     segments: tuple[tuple[int, int], ...]
+    """The byte ranges that the source has, as (offset, length)."""
     modified: int = 0
+    """The modification time in ns since the epoch; 0 if it doesn't matter."""
     digests: bytes = b""
+    """The concatenated digests of the first blocks, as far as they are known."""
     fingerprint: str = ""
+    """For a finished file: its fingerprint on the sender's disk."""
 
     @property
     def length(self) -> int:
-        """Bytes to transfer."""
+        """The bytes to transfer, which is less than `size` if the file has holes."""
         return sum(length for _, length in self.segments)
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a transfer, numbered from `first`. Unless it `is_complete`, they are still being downloaded."""
+    """The files that the source of a transfer offers."""
 
     files: tuple[ListedFile, ...]
     is_complete: bool = True
+    """False while the files are still being downloaded."""
     first: int = 1
+    """The number of the first file."""
 
     @property
     def length(self) -> int:
-        """Bytes to transfer."""
+        """The bytes to transfer for all files together."""
         return sum(file.length for file in self.files)
 
 
 class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A finished file. `name`: its own path below the task's `dir`. `size` in bytes, `modified` in ns since the epoch.
-    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing. `checksum`: the user's, as
-    `TYPE=DIGEST`; it stands in for them until then.
+    """A finished file as a manifest records it, also called a row.
 
-    The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
-    claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
-    changed. `is_doubted`: its fingerprint changed before it was hashed, so the digests may be those of an edited file.
-    `is_borrowed`: it was there already, so it is never deleted. If it is another manifest's, both have the same claim.
+    Some fields describe the content, and are the same in every copy. Those from `path` to `is_borrowed`, and from `error`
+    on, describe the file in this download folder.
     """
 
     name: str
+    """The path that the file is meant to have below the task's `dir`. Empty if the file has left its group."""
     size: int
     modified: int
+    """The modification time in ns since the epoch."""
     digests: bytes = b""
+    """The concatenated SHA-256 digests of the blocks that have been hashed so far, as in Syncthing."""
     checksum: str = ""
+    """The checksum that the download was verified with, as `TYPE=DIGEST`. It is used until the file has its `digests`."""
     path: str = ""
+    """The actual path below the download folder."""
     claim: int = 0
+    """When the file got its path (`Manifests.next_stamp`). The file with the latest claim owns a path; 0 owns none."""
     fingerprint: str = ""
+    """The file's `fingerprint_of` when it was last found intact."""
     mismatch: str = ""
+    """The file's `fingerprint_of` when it was last found changed, so that it need not be read again."""
     is_doubted: bool = False
+    """Whether the fingerprint changed before the file was fully hashed, so that the digests may be those of an edited file."""
     is_borrowed: bool = False
+    """Whether an identical file was already at the path, and is used instead. This manifest never deletes it.
+
+    If the file belongs to another manifest, both rows have the same `claim`.
+    """
     changed_at: int = 0
-    """In a group: the `Entry.changed_at` for which it was downloaded."""
+    """In a group: the version of the file, which is the `Entry.changed_at` for which it was downloaded."""
     attempt: int = 0
-    """In a group: the attempt that has downloaded it."""
+    """In a group: the number of the attempt that has downloaded the file."""
     validator: str = ""
-    """In a group: the ETag or Last-Modified of its response."""
+    """In a group: the ETag or Last-Modified that the server has sent with the file."""
     error: str = ""
-    """In a group: why the last try to get it has failed. Without a `path`, the folder has never had the file."""
+    """In a group: why the last try to get the file has failed. If `path` is empty, too, the folder has never had the file."""
     is_displaced: bool = False
-    """In a group: another file has its name, so its `path` is in `ORIGINALS`."""
+    """In a group: whether another file occupies this one's name, so that its `path` is in `ORIGINALS`."""
     replaces: str = ""
-    """In a group, while it is being published: the fingerprint of the file that it overwrites."""
+    """In a group, while the file is being published: the fingerprint of the file that it overwrites."""
     written_by: str = ""
-    """For an inherited file: the id of the manifest that has published it, which its extended attribute still names."""
+    """For a file that was inherited from a removed task: the id of the manifest that has published it.
+
+    The file's extended attribute (`safe_paths.set_owner`) still has that id.
+    """
     yields_to_older: bool = False
-    """It is displaced by an older version that the group has inherited."""
+    """For a displaced file: whether its name is occupied by an older version that a removed group has left."""
 
     @property
     def is_hashed(self) -> bool:
+        """Whether `digests` covers all blocks of the file."""
         return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
 
     @property
     def entry_path(self) -> str:
-        """In a group: its path in the listing, which is its name without the group's folder."""
+        """In a group: the file's path in the listing, which is `name` without the group's folder."""
         return self.name.partition("/")[2]
 
     @property
     def usual_path(self) -> str:
-        """The path at which the user looks for it, even if it is displaced."""
+        """The path at which the user looks for the file. It differs from `path` only if the file is displaced."""
         if self.is_displaced and ORIGINALS in self.path:
             return self.path.partition(f"{ORIGINALS}/")[2].partition("/")[2]
         return self.path
 
     def is_for(self, entry: Entry) -> bool:
-        """Return whether it was published here in the version that the entry asks for. It may have been damaged since."""
+        """Return whether the file was published here in the version that the entry asks for. It may be damaged by now."""
         return bool(self.path) and self.entry_path == entry.path and self.changed_at == entry.changed_at
 
     def has_entry_of(self, other: "ManifestFile") -> bool:
@@ -153,22 +183,29 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
         return (self.name, self.changed_at) == (other.name, other.changed_at)
 
     def precedes(self, other: "ManifestFile") -> bool:
-        """Return whether this is an earlier download for the same entry of a group. If its bytes differ, the server has changed
-        the file in between. Nobody has asked to replace it, so a keeper's earlier download is the one that counts."""
+        """Return whether this row is from an earlier download of the same entry of a group than `other`.
+
+        If their bytes differ, the server has changed the file in between. Nobody has asked to replace it, so a keeper's
+        earlier download is the one that counts.
+        """
         return bool(self.path and other.path) and self.has_entry_of(other) and self.attempt < other.attempt
+
+
+NO_FILE = ManifestFile(name="", size=0, modified=0)
+"""An empty row, which stands for a file that a manifest doesn't have."""
 
 
 class NewFile(NamedTuple):
     """A file of a group that is ready to be published."""
 
     row: ManifestFile
-    """Without the fields that describe it in a folder."""
+    """The file's manifest row, without the fields that describe its place in a folder."""
     content: bytes | Path
-    """At most one block, or a synced file on the disk of its destination."""
+    """The bytes of a file of at most one block, or the path of a synced file on the disk of its destination."""
 
 
 class FileRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file of a group in one download folder."""
+    """The manifest row of a group's file in one download folder, with the result of its check."""
 
     file: ManifestFile
     fault: str = ""
@@ -176,34 +213,38 @@ class FileRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class RowsRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Asks for `Rows` of the group `task`."""
+    """A request for `Rows` of the manifest of the group `task`. By default, it asks for `count` rows from number `first` on."""
 
     task: str
     first: Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)] = 1
     count: Annotated[int, msgspec.Meta(ge=0, le=PAGE_ENTRIES)] = PAGE_ENTRIES
     after: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None = None
-    """Instead of the numbers from `first` on, return up to `count` rows that have changed after this `Rows.cursor`."""
+    """If set, ask instead for up to `count` rows that have changed since this `Rows.cursor`. The first cursor is 0."""
     proof_in: str = ""
-    """The id of the folder that must answer, after it has hashed and checked the files."""
+    """If set, the node must have the download folder with this id, and hashes and checks the files before it answers."""
     measure: str = ""
-    """Instead of rows, return the bytes in the folder with this path. The group need not exist yet."""
+    """If set, ask for no rows, but for the disk space that the files below this path take (`Rows.measured_bytes`).
+
+    The path is relative to the download folder. The group need not exist yet.
+    """
 
 
 class Rows(msgspec.Struct, frozen=True):
-    """Rows of a group's manifest."""
+    """The answer to a `RowsRequest`: rows of a group's manifest, by file number."""
 
     rows: dict[Annotated[int, msgspec.Meta(ge=1, le=MAX_ENTRIES)], FileRow]
     last: Annotated[int, msgspec.Meta(ge=0, le=MAX_ENTRIES)] = 0
     """The highest number in the manifest."""
     cursor: int = 0
+    """The value for `RowsRequest.after` that continues after these rows."""
     running: dict[int, ListedFile] = {}
     """For a request with a cursor: the files that aria2 is downloading, with their paths in the staging folder."""
     measured_bytes: int = 0
-    """See `RowsRequest.measure`."""
+    """For a request with `measure`: the disk space that the files below that path take."""
 
 
 class BatchRequest(msgspec.Struct, frozen=True):
-    """Asks for the bytes of those of these files of a group that are intact and have at most one block."""
+    """A request for the contents of small files of a group. Only intact files of at most one block are sent."""
 
     task: str
     numbers: Annotated[
@@ -212,32 +253,32 @@ class BatchRequest(msgspec.Struct, frozen=True):
 
 
 class Source(Protocol):
-    """Where a transfer gets its files. Raises an `AriaClusterError` if it can't."""
+    """The place from which a transfer reads its files, by number. The methods raise `AriaClusterError`."""
 
     async def listing(self) -> Listing:
-        """Return what the source has now."""
+        """Return the files and byte ranges that the source has now."""
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
-        """Return the first bytes of the range, at least one."""
+        """Return bytes of a file from `offset` on: at least one, and up to `length`."""
 
     async def digests(self, number: int, first: int) -> bytes:
         """Return the digests of one or more blocks of a complete file, from the block `first` on."""
 
     def distrust(self) -> None:
-        """Note that a block has arrived damaged, and ask somebody else for it if possible."""
+        """Tell the source that a block has arrived damaged, so that it checks its blocks or uses another sender if it can."""
 
 
 class Incoming(Protocol):
     """Where a transfer puts its files, by number. Raises `Unavailable` if the disk fails."""
 
     async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
-        """Create the files that are missing, and return the length of each. `Unavailable` if the rest has no room."""
+        """Create the files that are missing, and return the current length of each. Raises `Unavailable` if they won't fit."""
 
     async def write(self, number: int, offset: int, data: bytes) -> None:
         """Write bytes at or beyond the end of a file."""
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
-        """Return the first bytes of the range, at least one."""
+        """Return written bytes of a file from `offset` on: at least one, and up to `length`."""
 
     async def digest(self, number: int, size: int, block: int) -> bytes:
         """Return the digest of a block, as if the file were filled up to `size` with zeros."""
@@ -250,33 +291,40 @@ class Incoming(Protocol):
 
 
 class StagedFile(NamedTuple):
-    """A file of a complete download: its `path` in the task's data folder, and the relative path that is its own `name`."""
+    """A file of a complete download that is still in its staging folder."""
 
     path: str
+    """Where the file is now, relative to the task's data folder."""
     name: str
+    """The relative path that the file is meant to have once it is published."""
 
 
 class PublishRequest(NamedTuple):
-    """A completed download to publish, see `DownloadStorage.publish_all`. `content_hash`: see `StagingFolder`.
-    `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the name that the user has
-    chosen for a download that is one file. `files`: empty for those of an earlier request. `checksum`: the task's, which aria2
-    has verified. `files_hash`: see `Complete`."""
+    """A complete download to publish, see `DownloadStorage.publish_all`."""
 
     task_id: str
     attempt: int
     dir: str
     content_hash: int | None = None
+    """See `StagingFolder.content_hash`."""
     seeding: bool = False
+    """Whether aria2 goes on seeding the files, so that they must also stay in the staging folder."""
     name: str = ""
+    """The name that the user has chosen for a download that is one file."""
     files: tuple[StagedFile, ...] = ()
+    """The files to publish. If empty, those that an earlier request has recorded, or else all in the data folder."""
     checksum: str | None = None
+    """The task's checksum, which aria2 has verified."""
     files_hash: int = 0
+    """A hash of the task's fields that say which files it must have, and where. See `Complete`."""
     naming: Naming = Naming()
 
 
 class DownloadStorage(Protocol):
-    """The download folder of this node, with a staging folder for each task. Raises `Unavailable` with the reason if the disk
-    fails."""
+    """The download folder of this node, with a staging folder for each task in which its download runs.
+
+    The methods raise `Unavailable` with the reason if the disk fails.
+    """
 
     root: Path
 
@@ -284,25 +332,36 @@ class DownloadStorage(Protocol):
         """Return all staging folders by task id, with the receipt of those that were published."""
 
     async def adopt_staging(self, nodes: Sequence[str]) -> None:
-        """Make the staging folders of these former nodes this node's. Where both have one for a task, its own stays."""
+        """Take over the staging folders of these former node ids. If this node already has one for a task, that one stays."""
 
     async def open(self, task_id: str, *, discard_existing: bool) -> Path:
-        """Create the staging folder of a task if it is missing, and return it. `discard_existing` empties it. Partial files
-        without a control file are deleted: aria2 would resume them wrongly."""
+        """Create the staging folder of a task if it is missing, and return the folder in it that aria2 writes to.
+
+        `discard_existing` empties it. Partial files without a control file are deleted, because aria2 would resume them
+        wrongly.
+        """
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
         """Call `open` for many tasks; return each result or error, in order."""
 
     async def partial_source(self, task_id: str) -> Source | None:
-        """Return the files of a partial download with aria2's control files, None if nothing can be resumed. Nothing may write
-        to them meanwhile."""
+        """Return a `Source` for a partial download with aria2's control files, or None if nothing can be resumed.
+
+        Nothing may write to the files while the source is in use.
+        """
 
     async def open_file(self, task_id: str, name: str, *, discard_existing: bool) -> Path:
-        """Like `open`, for the folder in which aria2 downloads one file of a group. It is below the task's, which is open."""
+        """Create and return the folder `name` in which aria2 downloads one file of a group, as `open` does for a task.
+
+        It is inside the task's staging folder, which must have been opened.
+        """
 
     async def finish_file(self, task_id: str, name: str, path: str | None) -> Path | None:
-        """Sync the complete download `path` in the folder of `open_file`, and keep it for later attempts. Return where it is
-        now. Without `path`, return the one that an earlier attempt has kept, if any."""
+        """Sync a completely downloaded file of a group, keep it for later attempts, and return its new path.
+
+        `path` is relative to the folder from `open_file`. If it is None, return the file that an earlier attempt has kept,
+        or None.
+        """
 
     async def completed_bytes(self, task_id: str) -> int:
         """Return how many bytes of a partial download can be resumed. Nothing may write to it meanwhile."""
@@ -314,36 +373,48 @@ class DownloadStorage(Protocol):
         """Empty the staging folder, and return the place for files from another node."""
 
     async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
-        """Move the received files to their paths in the data folder, control files last. `InvalidInput` if a path leads out of
-        it. `checksum`: of a single file, as `TYPE=DIGEST`."""
+        """Move the received files to their paths in the data folder, control files last.
+
+        `checksum` (`TYPE=DIGEST`) is verified for a single file. Raises `InvalidInput` if a path leads out of the folder.
+        """
 
     async def sync(self, request: PublishRequest) -> None:
-        """Prepare to publish: record that the download is complete, sync it to the disk, and copy it to the disk of its
-        `dir` if that is another one. May take long, and blocks nothing else. Optional before `publish_all`, unless that
-        overwrites: it also checks the files that are in the way. Unknown id: no-op."""
+        """Prepare a download for publishing: record that it is complete, and flush it to the disk.
+
+        If its `dir` is on another disk, it is copied there. This may take long, but blocks no other task. It is optional
+        before `publish_all`, unless the download overwrites files: it also checks the files that are in the way. An unknown
+        task is ignored.
+        """
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        """Move the files of each task to its `dir` in the download folder. See `Naming` for conflicts. Safe to repeat after a
-        crash. Many tasks in one call need fewer disk syncs.
+        """Move the files of each task to its `dir` in the download folder, and return a receipt or an error for each task.
 
-        Returns for each the receipt, or `Unavailable` if the disk failed; complete files stay and can be published later.
-        Publishes nothing if the disk lost data. If another attempt has published files, and the folder was not opened or
-        discarded since, the receipt is that attempt's.
+        See `Naming` for conflicts. The call is safe to repeat after a crash, and many tasks in one call need fewer disk
+        syncs.
+
+        If the disk fails, the complete files stay and can be published later. Nothing is published if the disk has lost
+        data. If another attempt has published files, and the staging folder was not opened or discarded since, the receipt
+        is that attempt's.
         """
 
     async def is_intact(self, task_id: str) -> bool:
         """Return whether all published files of a task are still there and unchanged. False if none were published."""
 
     async def seed_folder(self, task_id: str) -> Path | None:
-        """Return the folder with the files that were published with `seeding`. None if one of them has changed, or the user has
-        deleted all."""
+        """Return the folder from which aria2 can seed the files that were published with `seeding`.
+
+        The result is None if one of the files has changed, or the user has deleted all of them.
+        """
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        """Delete the staging folders of tasks. Published files stay: they belong to the user. Unknown id: no-op. Returns
-        None or `Unavailable` for each."""
+        """Delete the staging folders of tasks, and return None or an error for each.
+
+        Published files stay, because they belong to the user. Unknown tasks are ignored.
+        """
 
     async def problem(self, *, after_error: bool = False) -> str:
         """Return why this node cannot download now (disk not mounted, folder not writable …), empty if it can.
 
-        `after_error`: also try to write. That is not done all the time, because it would keep the disk from spinning down.
+        With `after_error`, also try to write. That is not done all the time, because it would keep the disk from spinning
+        down.
         """

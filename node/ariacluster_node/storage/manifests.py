@@ -4,7 +4,8 @@ They are kept in the folder, so that every node that has it knows its files. Eac
 manifest per line, because locks don't work on every network share. The latest line about a manifest counts. Each node reads
 all journals into an SQLite index in its data folder, which it can rebuild at any time.
 
-The manifest of a group is written in parts: a line has only the rows that have changed, and the latest line about a row counts.
+The record of one file is a row, and a manifest without its rows is a head. The manifest of a group is written in parts: a line
+has only the rows that have changed, and the latest line about a row counts.
 """
 
 import errno
@@ -38,24 +39,28 @@ _SUFFIX = ".jsonl"
 _READ_BYTES = 1 << 20
 
 MIN_JOURNAL_BYTES = 1 << 20
-"""A journal is rewritten when its obsolete lines take this much more than twice the space of the others."""
+"""A journal is compacted once it is larger than three times its current records plus this many bytes."""
 
 _RETIRED = "-retired"
-"""Ends the id of a manifest that has outlived its task. It only proves that the cluster has published its files."""
+"""The suffix of the id of a retired manifest: one that is kept although its task was removed.
+
+It only proves that the cluster has published its files, so that a later download may overwrite them.
+"""
 
 MAX_RETIRED_BYTES = 8 << 20
-"""A node keeps this much of the latest ones: about 20,000 small downloads, or the digests of 800 GB."""
+"""A node keeps this many bytes of its latest retired manifests: about 20,000 small downloads, or the digests of 800 GB."""
 
 MAX_RETIRED_FILES = 20_000
 """A retired manifest keeps this many files, because more would not fit into `MAX_RETIRED_BYTES`."""
 
 ROWS_PER_LINE = 1_000
-"""A rewritten journal has this many rows of a group in one line."""
+"""When a journal is compacted, this many rows of a group are written in one line."""
 
 _ROWS_PER_STATEMENT = 1_000
-"""SQLite allows 32,766 values in a statement."""
+"""Rows that one SQL statement inserts. Each has seven values, and SQLite allows 32,766 in a statement."""
 
 ALL_NUMBERS = range(1, 1 << 62)
+"""A range of file numbers that selects all files of a manifest."""
 
 _SCHEMA = """
 PRAGMA journal_mode = WAL;
@@ -72,55 +77,62 @@ CREATE INDEX IF NOT EXISTS by_path ON files (path);
 
 
 class Move(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A rename that publishes one file, or a folder that is put together in `tree`. `staged`: its files by number. `wanted`:
-    the target before it got a number. All paths are below the download folder. `replaces`: the fingerprint of
-    the file at the target, if that is to be overwritten."""
+    """One rename that publishes a file or a whole folder. All paths are relative to the download folder."""
 
     target: str
     staged: dict[int, str]
+    """Where the files are before the rename, by number."""
     wanted: str
+    """The target that was asked for. It differs from `target` if that name was taken, as in `name.1.ext`."""
     tree: str = ""
+    """For a folder: the hidden place in which its files are put together before the rename."""
     replaces: str = ""
+    """The fingerprint of the file at the target, if that is to be overwritten."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The files that one attempt of a task has downloaded, numbered from 1. It has the same `id` in every folder.
-
-    `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
-    receipt. `content` and `files_hash`: see `PublishRequest`. `stamp` orders its versions. One without files is forgotten.
-    `ignores_case`: its disk is case-insensitive. `former_id`: the id under which its files were published, see `adopt`.
-    """
+    """The record of the files that one attempt of a task has downloaded, numbered from 1."""
 
     id: str
+    """The same in every download folder that has a copy. For a group, it is the id of the task."""
     task: str
+    """The id of the task. Empty for a retired manifest, and for a line without files that makes all nodes forget a manifest."""
     attempt: int = 0
     dir: str = ""
     files: tuple[ManifestFile, ...] = ()
     moves: tuple[Move, ...] = ()
+    """The renames that publish the files. Empty once all files are in place."""
     downloader: str = ""
+    """The id of the node that has downloaded the files here, and uses the manifest as its `Receipt`. Empty for a copy."""
     content: int | None = None
+    """See `PublishRequest.content_hash`."""
     files_hash: int = 0
+    """See `PublishRequest.files_hash`."""
     stamp: int = 0
+    """Orders the versions of a manifest: the highest stamp counts. 0 until the manifest has been saved."""
     ignores_case: bool = False
+    """Whether the disk of the files is case-insensitive."""
     former_id: str = ""
+    """The id under which the files were published, if `Manifests.adopt` has given them to another attempt."""
     naming: Naming = Naming()
     numbers: tuple[int, ...] = ()
-    """Makes it a part of a group's manifest, which has only the files with these numbers."""
+    """If not empty, this is only a part of a group's manifest, and these are the numbers of its `files`."""
     source: int = 0
-    """For a group: a hash of its link. All named lists have the same."""
+    """For a group: a hash of its link, by which a later group recognizes the files. All named lists have the same value."""
 
     @property
     def has_parts(self) -> bool:
-        """True for the manifest of a group, which has the id of its task, and may have gaps in its numbers."""
+        """Whether this is a group's manifest, which is written in parts and may have gaps in its file numbers."""
         return self.id == self.task
 
     @property
     def is_kept(self) -> bool:
-        """For a group: True in a keeper, whose files must have their exact names; False where they only pass through."""
+        """For a group: whether this folder is a keeper, where files must have their exact names. False for a temporary copy."""
         return not self.naming.renames
 
     @property
     def numbered_files(self) -> Iterator[tuple[int, ManifestFile]]:
+        """The files, each with its number."""
         return zip(self.numbers or count(1), self.files, strict=False)
 
 
@@ -133,20 +145,23 @@ class Fate(Enum):
 
 
 class Owner(NamedTuple):
-    """The file that was published at a path last."""
+    """The manifest row that owns a path, because its file was published there last."""
 
     head: Manifest
-    """Its manifest without the files."""
+    """The row's manifest, without files."""
     number: int
     file: ManifestFile
     fate: Fate
 
     def is_left_to(self, heir: Manifest) -> bool:
-        """Return whether the heir inherits the file. A folder that a group only passes through must not take files along."""
+        """Return whether the group `heir` may inherit this file, because a removed group with the same source has left it.
+
+        Only a keeper inherits. A temporary copy must not, because the file would be deleted with it.
+        """
         return self.fate is Fate.GONE and heir.has_parts and heir.is_kept and self.head.source == heir.source
 
     def is_version_of(self, group: Manifest, name: str) -> bool:
-        """Return whether it is a version of the group's file with this name, also if its row was removed or set aside."""
+        """Return whether this file is a version of the group's file `name`, even if its row was removed or set aside."""
         return group.has_parts and self.head.id.startswith(group.id) and self.file.name in ("", name)
 
 
@@ -157,7 +172,10 @@ _decode_line = msgspec.json.Decoder(Manifest).decode
 
 
 class Manifests:
-    """The manifests of `folder`, with their index in `data_folder`. Raises `OSError`, and `Unavailable` if it is away."""
+    """Reads and writes the manifests of the download folder `folder`, using an index in `data_folder`.
+
+    The methods block. They raise `OSError`, and `Unavailable` if the folder is not mounted.
+    """
 
     def __init__(self, folder: DownloadFolder, data_folder: Path) -> None:
         self._folder = folder
@@ -167,14 +185,22 @@ class Manifests:
         self._lock = threading.RLock()
         self._is_current = False
         self._connection: sqlite3.Connection | None = None
-        self._marker = self._journal = ""
-        self._stamp = self._max_bytes = 0
+        self._marker = ""
+        """The id of the download folder whose index is open."""
+        self._journal = ""
+        """The name of the file to which this node appends. Empty until the next write has chosen one."""
+        self._stamp = 0
+        self._max_bytes = 0
+        """The size of the journal above which a write checks whether to compact it."""
         self.fate_of: Callable[[str], Fate] = lambda _task_id: Fate.LISTED
-        """Looks a task up in the cluster's state. It is called in threads."""
+        """Looks up a task in the cluster's state. It is called in threads.
+
+        It is set after construction, because the storage is opened before the node has a state.
+        """
 
     @contextmanager
     def current(self) -> Iterator[None]:
-        """Read what other nodes have written, and keep this node's other threads from changing anything in the block."""
+        """Bring the index up to date with all journals, and lock out this node's other threads during the block."""
         with self._lock:
             if self._is_current:
                 yield
@@ -186,11 +212,12 @@ class Manifests:
                     changes = connection.total_changes
                     yield
                     if connection.total_changes == changes:
-                        # The journals can be read again, and deleting files must work on a full disk.
+                        # Only journal lines were indexed, and they can be read again. So a failed commit is ignored:
+                        # deleting files must work on a full disk.
                         with suppress(sqlite3.OperationalError):
                             connection.commit()
             except sqlite3.Error as error:
-                if type(error) is sqlite3.DatabaseError:  # its subclasses don't mean that the file is damaged
+                if type(error) is sqlite3.DatabaseError:  # Its subclasses don't mean that the file is damaged.
                     self._delete_index()
                 elif is_disk_full(error):  # Make room for the caller's next try.
                     release(self._data_folder, keep=PIECES_FOR_LOG)
@@ -199,13 +226,13 @@ class Manifests:
                 self._is_current = False
 
     def next_stamp(self) -> int:
-        """Return a number that is larger than all that this node has seen, whatever the clocks of the others say."""
+        """Return a timestamp (ns) that is larger than all stamps that this node has seen, even if other clocks are ahead."""
         with self._lock:
             self._stamp = max(self._stamp + 1, time.time_ns())
             return self._stamp
 
     def get(self, manifest_id: str) -> Manifest | None:
-        """Return a manifest; that of a group without its files."""
+        """Return the manifest with this id, or None if it is unknown. A group's manifest comes without its files."""
         with self.current():
             is_known = self._query("SELECT 1 FROM manifests WHERE id = ? AND task != ''", manifest_id)
             return self._load(manifest_id) if is_known else None
@@ -218,23 +245,23 @@ class Manifests:
         return [_decode_head(data) for (data,) in rows]
 
     def tasks(self) -> list[tuple[str, str]]:
-        """Return the task and the id of every manifest."""
+        """Return the task id and the manifest id of every manifest that is not retired."""
         return self._query("SELECT task, id FROM manifests WHERE task != ''")
 
     def gone_groups(self) -> list[Manifest]:
-        """Return the manifests of the groups whose files wait for an heir, without their files."""
+        """Return the heads of the groups that were removed without their files, which a later group may inherit."""
         rows = self._query("SELECT task, data FROM manifests WHERE id = task")
         return [_decode_head(data) for task_id, data in rows if self.fate_of(task_id) is Fate.GONE]
 
     def unhashed(self) -> list[tuple[str, str]]:
-        """The same for those that this node has written last, and that lack digests."""
+        """Return task id and manifest id of the manifests in which this node has recorded files that lack digests."""
         return self._query(
             "SELECT task, id FROM manifests WHERE id IN (SELECT id FROM files WHERE unhashed_by != '' AND unhashed_by = ?)",
             self._node,
         )
 
     def unhashed_numbers(self, manifest_id: str) -> list[int]:
-        """Return the files that lacked digests when they were last saved."""
+        """Return the numbers of the files that lacked digests when they were last saved."""
         query = "SELECT number FROM files INDEXED BY unhashed WHERE id = ? AND unhashed_by != '' ORDER BY number"
         return [number for (number,) in self._query(query, manifest_id)]
 
@@ -243,13 +270,13 @@ class Manifests:
         return self._query("SELECT max(number) FROM files WHERE id = ?", manifest_id)[0][0] or 0
 
     def pages(self, manifest_id: str) -> list[range]:
-        """Return ranges of numbers that cover all files, and of which each fits into memory. There is at least one."""
+        """Return ranges of file numbers that cover the manifest, each small enough for memory. There is at least one."""
         return [
             numbers_of_page(index) for index in range(max(0, self.last_number(manifest_id) - 1) // PAGE_ENTRIES + 1)
         ]
 
     def changed_after(self, manifest_id: str, cursor: int, limit: int) -> tuple[dict[int, ManifestFile], int]:
-        """Return the next files that this index has got after the `cursor`, which starts at 0, and the new cursor."""
+        """Return up to `limit` rows that were added or changed after `cursor`, and the next cursor. The first cursor is 0."""
         query = "SELECT rowid, number, data FROM files NOT INDEXED WHERE rowid > ? AND id = ? ORDER BY rowid LIMIT ?"
         rows = self._query(query, cursor, manifest_id, limit)
         return {number: _decode_file(data) for _, number, data in rows}, rows[-1][0] if rows else cursor
@@ -257,9 +284,9 @@ class Manifests:
     def files_of(
         self, manifest_id: str, numbers: int | Collection[int] = ALL_NUMBERS, *, with_removed: bool = False
     ) -> dict[int, ManifestFile]:
-        """Return files by number, by default all. Those whose path has a later claim have none.
+        """Return a manifest's rows by number, by default all. A row whose path now belongs to another file has `claim` 0.
 
-        `with_removed`: also those that have left their group, which have no name.
+        `with_removed` includes the rows of files that have left their group, which have no name.
         """
         is_taken = "claim AND EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim)"
         files = {}
@@ -269,10 +296,11 @@ class Manifests:
         return files
 
     def owner_of(self, path: str) -> Owner | None:
+        """Return the first of `owners_of`, or None if no manifest has the path."""
         return next(iter(self.owners_of(path)), None)
 
     def owners_of(self, path: str) -> list[Owner]:
-        """Return the files with the latest claim to the path. The one that was written there comes first."""
+        """Return the rows with the latest claim to a path: first that of the file's writer, then those of its borrowers."""
         rows = self._query(
             "SELECT m.data, number, f.data FROM files f JOIN manifests m USING (id) "
             "WHERE path IN (?, ?) AND claim ORDER BY claim DESC",
@@ -290,15 +318,18 @@ class Manifests:
         return sorted(latest, key=lambda owner: (owner.file.is_borrowed, owner.fate is not Fate.LISTED))
 
     def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
-        """Change fields of a file in the index only, unless it is no longer as it was `seen`."""
+        """Change fields of a row in this node's index, but not in the journal. Do nothing if the row is no longer as `seen`."""
         query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND data = ?"
         self._query(query, _encode(replace(seen, **findings)), manifest_id, number, _encode(seen))
 
     def note_damage(self, manifest_id: str, number: int, seen: ManifestFile, mismatch: str = "") -> None:
-        """Note that a file has changed although its fingerprint may not show it, also for the other nodes of this folder."""
+        """Record that a file's content has changed although its fingerprint may not show it.
+
+        This goes into the journal, too, so that other nodes of this folder stop trusting the fingerprint.
+        """
         with self.current():
             self.note(manifest_id, number, seen, fingerprint="", mismatch=mismatch)
-            with suppress(OSError):  # the disk may be the cause
+            with suppress(OSError):  # The damage may come from a disk that can't be written either.
                 if seen.fingerprint and self.get(manifest_id):
                     self.save([self._load(manifest_id, [number])])
 
@@ -309,12 +340,15 @@ class Manifests:
                 self.save([self._load(manifest_id, numbers)])
 
     def save_part(self, head: Manifest, files: Mapping[int, ManifestFile]) -> None:
-        """Write these rows of a group's manifest, like `save`. A row without a name is removed."""
+        """Write these rows of a group's manifest durably. A row without a name marks a file that has left the group."""
         if files:
             self.save([replace(head, numbers=tuple(files), files=tuple(files.values()))])
 
     def set_aside(self, group: Manifest, files: Sequence[ManifestFile]) -> None:
-        """Remember files of a group whose numbers go to other files, so that it can take them back under new ones."""
+        """Move rows of a group to a retired manifest, because their numbers go to other files.
+
+        The group can then still recognize these files as its own when they get new numbers.
+        """
         if files:
             manifest_id = f"{group.id}-{self.next_stamp()}{_RETIRED}"
             self.save([replace(group, id=manifest_id, task="", files=tuple(files))])
@@ -331,11 +365,11 @@ class Manifests:
             if self._is_current:
                 self._read_journals()
             if size > self._max_bytes:
-                with suppress(OSError), self.current():  # the disk may be full, and the old journal is as good
+                with suppress(OSError), self.current():  # If the disk is full, the old journal still works.
                     self._compact(size)
 
     def adopt(self, manifest_id: str, winner: Result) -> None:
-        """Give the files of a manifest to the attempt that has won with the same bytes."""
+        """Record the files of a superseded attempt's manifest as those of the result `winner`, which has the same bytes."""
         with self.current():
             if old := self.get(manifest_id):
                 claim = self.next_stamp()
@@ -345,8 +379,11 @@ class Manifests:
                 self.forget([old.id])
 
     def hand_over(self, head: Manifest, *, is_deleted: bool) -> None:
-        """Give the files of a manifest that goes to the groups that have borrowed them. If its files stay on the user's
-        request, only an heir gets them."""
+        """Pass the ownership of a manifest's files to groups that have borrowed them, before the manifest is forgotten.
+
+        Unless the task `is_deleted` with its files, the user wants them to stay. Then only a group that may inherit them
+        gets them (`Owner.is_left_to`).
+        """
         query = (
             "SELECT DISTINCT f.path FROM files f JOIN files o ON o.path = f.path AND o.claim = f.claim AND o.id != f.id "
             "WHERE f.id = ? AND f.claim AND f.number BETWEEN ? AND ?"
@@ -361,8 +398,11 @@ class Manifests:
                     self.save_part(group, files)
 
     def forget(self, manifest_ids: Iterable[str], retire: Container[str] = ()) -> None:
-        """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there.
-        `retire`: the tasks whose files do stay, so that a later download may overwrite them."""
+        """Remove manifests. Their paths don't go back to earlier owners, because the files may still be there.
+
+        For the task ids in `retire`, whose files stay, a retired manifest is kept so that a later download may overwrite
+        them.
+        """
         query = (
             "SELECT o.id, o.number FROM files f JOIN files o ON o.path = f.path AND o.claim BETWEEN 1 AND f.claim - 1 "
             "WHERE f.id = ?"
@@ -371,10 +411,14 @@ class Manifests:
             forgotten = list(filter(None, map(self.get, manifest_ids)))
             earlier: dict[str, set[int]] = {}
             for manifest in forgotten:
-                for other, number in () if manifest.moves else self._query(query, manifest.id):
+                if manifest.moves:
+                    continue
+                for other, number in self._query(query, manifest.id):
                     earlier.setdefault(other, set()).add(number)
             changed = [without_claims(self._load(other, numbers), numbers) for other, numbers in earlier.items()]
-            retired = [self._retired(one) for one in forgotten if one.task in retire and not one.moves]
+            retired = [
+                self._retired(manifest) for manifest in forgotten if manifest.task in retire and not manifest.moves
+            ]
             self.save([*changed, *retired, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
 
     def _retired(self, manifest: Manifest) -> Manifest:
@@ -389,6 +433,7 @@ class Manifests:
         )
 
     def close(self) -> None:
+        """Close the index. The next call opens it again."""
         with self._lock:
             if self._connection is not None:
                 self._connection.close()
@@ -403,7 +448,7 @@ class Manifests:
             self.close()
             self._marker, self._journal, self._max_bytes = marker, "", 0
         if self._connection is None:
-            # Without the index, a node that starts on a full disk could neither send nor delete files.
+            # Use the disk reserve if necessary: without the index, a node on a full disk could neither send nor delete files.
             self._connection = with_reserve(self._data_folder, self._open_index, keep=0)
             self._stamp = max(self._stamp, self._query("SELECT max(stamp) FROM manifests")[0][0] or 0)
         return self._connection
@@ -449,6 +494,7 @@ class Manifests:
                 yield part
 
     def _read_journals(self) -> None:
+        """Add the lines that are new in the journals of all nodes to the index."""
         offsets = dict(self._query("SELECT name, offset FROM journals"))
         try:
             names = {name for name in os.listdir(self._journals) if name.endswith(_SUFFIX)}
@@ -462,18 +508,23 @@ class Manifests:
                 offset, size = offsets.get(name, 0), os.fstat(journal.fileno()).st_size
                 if size == offset and name in offsets:
                     continue
-                offset = journal.seek(offset if offset <= size else 0)  # it may have been restored from a backup
+                offset = journal.seek(
+                    offset if offset <= size else 0
+                )  # A journal that has shrunk was restored from a backup.
                 while lines := [line for line in journal.readlines(_READ_BYTES) if line.endswith(b"\n")]:
                     offset = journal.seek(offset + sum(map(len, lines)))
                     self._apply(lines, name.partition(".")[0])
                 self._query("REPLACE INTO journals VALUES (?, ?)", name, offset)
 
     def _apply(self, lines: list[bytes], writer: str) -> None:
-        """Index the latest version of each manifest and row. Use few statements, because each one releases the GIL."""
+        """Add journal lines of the node `writer` to the index, where they are the latest version of a manifest or row.
+
+        This uses few SQL statements, because each one releases the GIL.
+        """
         latest: dict[str, tuple[Manifest, int]] = {}
         parts = []
         for line in lines:
-            with suppress(ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash
+            with suppress(ValueError, msgspec.MsgspecError):  # The line is empty, or a crash has cut it short.
                 manifest = _decode_line(line)
                 integers = (manifest.stamp, *manifest.numbers, *(file.claim for file in manifest.files))
                 if min(integers) < 0 or max(integers) >= 1 << 63 or max(manifest.numbers, default=0) > MAX_ENTRIES:
@@ -493,12 +544,15 @@ class Manifests:
                 whole_stamps[manifest.id] = manifest.stamp
                 self._index_line(manifest, writer, length, manifest.stamp)
         for part in parts:
-            # A part from before its manifest was forgotten may come from another node's journal.
+            # Skip parts from before their manifest was forgotten, which another node's journal may still have.
             if part.stamp > (whole_stamp := whole_stamps.get(part.id, -1)):
                 self._index_line(part, writer, 0, whole_stamp)
 
     def _index_line(self, manifest: Manifest, writer: str, length: int, whole_stamp: int) -> None:
-        """Index the head and the files of a line, unless the index has later ones."""
+        """Index the head and the rows of one journal line, unless the index has later versions.
+
+        `length` is the line's size in bytes. `whole_stamp` is the stamp of the manifest's latest line that is not a part.
+        """
         head = _encode(replace(manifest, files=(), numbers=()))
         self._insert(
             "manifests",
@@ -515,7 +569,7 @@ class Manifests:
             self._insert("files", "id = column1 AND number = column2", rows[start : start + _ROWS_PER_STATEMENT])
 
     def _insert(self, table: str, same_key: str, rows: Sequence[tuple[object, ...]]) -> None:
-        """Insert rows of seven columns, except those whose stamp in the third is not later than that in the table."""
+        """Insert or replace rows of seven columns, unless the table has their key with the same or a later stamp."""
         values = ", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * len(rows))
         is_known = f"EXISTS (SELECT 1 FROM {table} WHERE {same_key} AND stamp >= column3)"
         self._query(
@@ -526,11 +580,11 @@ class Manifests:
         return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"
 
     def _append(self, name: str, manifests: Iterable[Manifest]) -> int:
-        """Return the size of the journal."""
+        """Append manifests to the journal `name` and sync it. Return its new size in bytes."""
         if is_new := not os.path.exists(self._journals / name):
             self._folder.make_shared(self._journals)
         with open(self._journals / name, "ab") as journal:
-            journal.write(b"\n")  # ends a line that a crash has cut short
+            journal.write(b"\n")  # This ends a line that a crash may have cut short.
             journal.writelines(msgspec.json.encode(manifest) + b"\n" for manifest in manifests)
             journal.flush()
             os.fsync(journal.fileno())
@@ -540,16 +594,22 @@ class Manifests:
 
     def _compact(self, size: int) -> None:
         """Rewrite this node's journal of `size` bytes, if most of it is obsolete."""
-        # A forgotten manifest would come back from another node's journal, or stay in its index.
+        # In a shared folder, the lines that forget manifests must stay. Otherwise a forgotten manifest would come back from
+        # another node's journal, or stay in that node's index.
         others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
-        is_shared, live, room = bool(others) or self._folder.has_other_nodes(), {}, MAX_RETIRED_BYTES
-        # Each node that shares the folder may have written the latest version of some rows of a group.
+        is_shared = bool(others) or self._folder.has_other_nodes()
+        live = {}
+        room_for_retired = MAX_RETIRED_BYTES
+        # Keep all groups, because each node that shares the folder may have written the latest version of some rows.
         groups = dict(self._query("SELECT id, whole_stamp FROM manifests WHERE id = task"))
         query = "SELECT id, task, bytes FROM manifests WHERE writer = ? AND id != task ORDER BY stamp DESC"
         for manifest_id, task, length in self._query(query, self._node):
-            if is_retired := manifest_id.endswith(_RETIRED):
-                room -= length
-            if room >= 0 if is_retired else task or is_shared:
+            if manifest_id.endswith(_RETIRED):
+                room_for_retired -= length
+                stays = room_for_retired >= 0
+            else:
+                stays = bool(task) or is_shared
+            if stays:
                 live[manifest_id] = length
         # A row of a group is written twice, and takes about twice as much space in the journal as in the index.
         query = "SELECT 2 * total(length(data)) FROM files WHERE id IN (SELECT value FROM json_each(?))"
@@ -558,10 +618,8 @@ class Manifests:
         if size <= self._max_bytes:
             return
         self._journal = ""
-        name, old_journals = (
-            self._new_name(),
-            self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"),
-        )
+        name = self._new_name()
+        old_journals = self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*")
         # If a group was forgotten and has come back, other nodes may still have its earlier rows.
         forgotten = [Manifest(id=group, task="", stamp=stamp) for group, stamp in groups.items() if stamp >= 0]
         indexed_bytes = self._append(name, chain(forgotten, *map(self._parts_of, groups)))
@@ -569,7 +627,7 @@ class Manifests:
         self._query("REPLACE INTO journals VALUES (?, ?)", name, indexed_bytes)
         for (old,) in old_journals:
             (self._journals / old).unlink(missing_ok=True)
-        # Those that still count are read again from the new journal.
+        # Drop retired and forgotten manifests from the index. Those that were kept are read again from the new journal.
         self._query(
             "DELETE FROM files WHERE id IN (SELECT id FROM manifests WHERE task = '' AND writer = ?)", self._node
         )
@@ -578,7 +636,10 @@ class Manifests:
 
 
 def _after_hand_over(head: Manifest, owners: list[Owner], claim: int, is_deleted: bool) -> list[Owner]:
-    """Return the borrowers of one of the manifest's files with their new rows; none if none of them gets the file."""
+    """Return the updated rows of the groups that have borrowed a file of `head`, one of which becomes its owner.
+
+    `owners` are those of the file's path. The result is empty if no group gets the file.
+    """
     if not owners or owners[0].head.id != head.id or owners[0].file.is_borrowed:
         return []
     writer = owners[0]
@@ -600,6 +661,9 @@ def _as_json(ids: Iterable[str | int]) -> str:
 
 
 def without_claims(manifest: Manifest, numbers: set[int]) -> Manifest:
-    """Return the manifest with these files as missing. A retired one drops them, so that a path's history stays short."""
+    """Return the manifest with these files marked as no longer owning their paths.
+
+    A retired manifest drops their rows instead, so that old rows for one path don't pile up.
+    """
     files = (replace(file, claim=0) if number in numbers else file for number, file in manifest.numbered_files)
     return replace(manifest, files=tuple(file for file in files if file.claim or manifest.task))

@@ -30,18 +30,23 @@ class LocalFile:
         return await in_thread("storage.cannot_read", self.pread, offset, length)
 
     def pread(self, offset: int, length: int) -> bytes:
-        """The same, but blocking."""
+        """Return up to `length` bytes from `offset` on, like `read`, but blocking."""
         return os.pread(self.descriptor, length, offset)
 
     async def is_deleted(self) -> bool:
+        """Return whether the file has been deleted since it was opened."""
         return not (await in_thread("storage.cannot_read", os.fstat, self.descriptor)).st_nlink
 
     def close(self) -> None:
+        """Close the file's descriptor."""
         os.close(self.descriptor)
 
 
 class StoredFile(LocalFile):
-    """An open finished file. Reading raises `changed` in place of bytes that are not those of its download."""
+    """An open finished file, which is checked while it is read.
+
+    Instead of returning bytes that differ from those of the download, reading raises the error that `changed` returns.
+    """
 
     def __init__(self, descriptor: int, entry: ManifestFile, changed: Callable[[], Conflict]) -> None:
         super().__init__(descriptor)
@@ -50,10 +55,13 @@ class StoredFile(LocalFile):
         self.fingerprint = fingerprint_of(self.status)
         self.matches_fingerprint = self.fingerprint == entry.fingerprint
         self.is_trusted = self.matches_fingerprint and has_ctime(self.status)
-        """True if its blocks need no verification when they are read."""
+        """Whether the fingerprint proves that the file is intact, so that its blocks need not be hashed when they are read."""
         self.matches_mtime = is_unchanged(self.status, entry.size, entry.modified)
+        """Whether the file has the size and the modification time that its manifest records."""
         self._changed = changed
-        self._block = (-1, b"")
+        self._block_number = -1
+        self._block = b""
+        """The last block that was compared with its digest, kept for the next reads."""
 
     def is_untouched(self) -> bool:
         """Return whether the file still has the fingerprint with which it was opened."""
@@ -61,7 +69,7 @@ class StoredFile(LocalFile):
 
     def pread(self, offset: int, length: int) -> bytes:
         number, at = divmod(offset, BLOCK_BYTES)
-        if number != self._block[0]:
+        if number != self._block_number:
             data = super().pread(offset, length)
             if self.is_trusted and self.is_untouched():
                 return data
@@ -72,5 +80,5 @@ class StoredFile(LocalFile):
             block = super().pread(offset - at, min(BLOCK_BYTES, self.entry.size - offset + at))
             if hashlib.sha256(block).digest() != digest:
                 raise self._changed()
-            self._block = number, block
-        return self._block[1][at : at + length]
+            self._block_number, self._block = number, block
+        return self._block[at : at + length]

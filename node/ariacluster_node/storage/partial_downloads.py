@@ -20,16 +20,19 @@ from ariacluster_node.storage.transfer import MAX_SEGMENTS
 log = structlog.get_logger()
 
 SUFFIX = ".aria2"
-"""The control file of X is X.aria2 beside it; X may be the folder of a torrent."""
+"""The suffix of aria2's control files. That of X is X.aria2 beside it, where X may be the folder of a torrent."""
 
 VERSIONS = f"[METADATA]versions{SUFFIX}"
-"""Says which versions the partial files have, and so moves with them. Like aria2's own files, it is never published."""
+"""The name of the file that records which version of the server's file each partial file has.
+
+It moves to other nodes with the partial files. Like aria2's own files, it is never published.
+"""
 
 MAX_CONTROL_BYTES = 64 << 20
-"""Enough for half a billion pieces."""
+"""The most bytes that are read of another node's control file. That is enough for half a billion pieces."""
 
 _SMALL_HOLE = 64 << 10
-"""Sending this many zeros is cheaper than another request."""
+"""Holes in a sparse file below this size are sent as zeros, which is cheaper than another request."""
 
 _VERSION = 1
 _CHECK_INFO_HASH = 1
@@ -43,10 +46,11 @@ _PIECE = struct.Struct(">III")
 
 
 class Lengths(NamedTuple):
-    """In bytes. `min_size`: the file must be this long to contain the pieces that its control file lists."""
+    """The sizes in bytes that a control file gives for its download."""
 
     total: int
     min_size: int
+    """How long the file must be to contain the pieces that the control file lists as downloaded."""
 
 
 # -- control files ---------------------------------------------------------------------------------------------------
@@ -67,7 +71,9 @@ def torrent_control_file(
     """Return a control file that lists all pieces with bytes of the `ranges` (start, stop) as complete."""
     field = bytearray(-(-total // (8 * piece_length)))
     for start, stop in ranges:
-        for piece in range(start // piece_length, -(-stop // piece_length)) if start < stop else ():
+        if start >= stop:
+            continue
+        for piece in range(start // piece_length, -(-stop // piece_length)):
             field[piece // 8] |= 0x80 >> piece % 8
     digest = bytes.fromhex(info_hash)
     lengths = _LENGTHS.pack(piece_length, total, uploaded, len(field))
@@ -75,9 +81,15 @@ def torrent_control_file(
 
 
 def completed_bytes(data: Path) -> int:
-    """Return the bytes in complete pieces that can be resumed. The control files decide: not all file systems report holes."""
-    partial, completed = describe(data), 0
-    for path in _control_files(partial) if partial else ():
+    """Return the bytes in the complete pieces of the partial downloads in the folder `data`.
+
+    They are counted in the control files, because not all file systems report holes.
+    """
+    partial = describe(data)
+    if partial is None:
+        return 0
+    completed = 0
+    for path in _control_files(partial):
         control = (data / path).read_bytes()
         at = _HEAD.size + _HEAD.unpack_from(control)[2]
         piece_length, _, _, field_length = _LENGTHS.unpack_from(control, at)
@@ -86,7 +98,7 @@ def completed_bytes(data: Path) -> int:
 
 
 def _check_control_file(control: bytes, size: int | None) -> None:
-    """Raise `Unavailable` if the control file is invalid or needs more than `size` bytes (None for several files)."""
+    """Raise `Unavailable` if the control file is invalid, or doesn't fit a file of `size` bytes (None for several files)."""
     total, min_size = read_lengths(control)
     if size is not None and not min_size <= size <= total:
         raise Unavailable("partial.control_mismatch", reach=str(min_size), total=str(total), size=str(size))
@@ -172,14 +184,14 @@ def describe(data: Path) -> Listing | None:
         valid_controls.add(path)
     if not files:
         return None
-    # Each file of a group has a folder with a record of its own.
+    # Each file of a group is downloaded in its own folder, which has its own `VERSIONS` file.
     records = {VERSIONS, *(os.path.join(os.path.dirname(path), VERSIONS) for path in files)}
     files |= {path for path in records if path in entries and entries[path].is_file()}
     return Listing(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
 def resumable_name(data: Path | None) -> str | None:
-    """Return the name of the only resumable file directly in `data`.
+    """Return the name of the only resumable file directly in `data`, or None if there is not exactly one.
 
     Torrents are excluded, because aria2 would save the .torrent of a URL under that name.
     """
@@ -212,14 +224,14 @@ def _file(data: Path, path: str) -> ListedFile:
 
 
 def _segments(fd: int, size: int) -> Iterator[tuple[int, int]]:
-    """Return the ranges that contain data; the whole file if the file system does not report holes."""
+    """Yield offset and length of the ranges that contain data; the whole file if the file system does not report holes."""
     at = 0
     while at < size:
         try:
             start = os.lseek(fd, at, os.SEEK_DATA)
             end = min(size, os.lseek(fd, start, os.SEEK_HOLE))
         except OSError as error:
-            if error.errno == errno.ENXIO:  # only a hole is left
+            if error.errno == errno.ENXIO:  # The rest of the file is a hole.
                 return
             if error.errno != errno.EINVAL:
                 raise
@@ -231,7 +243,7 @@ def _segments(fd: int, size: int) -> Iterator[tuple[int, int]]:
 
 
 def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
-    """Merge ranges across small holes, and to limit their number."""
+    """Join ranges (offset, length) across small holes, and across larger ones until at most `MAX_SEGMENTS` are left."""
     hole = _SMALL_HOLE
     while True:
         merged: list[tuple[int, int]] = []
@@ -249,14 +261,18 @@ def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
 
 
 def has_checksum(path: Path, checksum: str) -> bool:
+    """Return whether the file has this checksum (`TYPE=DIGEST`). Blocking."""
     hashed, expected = start_hash(checksum, path.stat().st_size)
     with path.open("rb") as file:
         return hashlib.file_digest(file, lambda: hashed).hexdigest() == expected
 
 
 def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) -> None:
-    """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`. Control files come last,
-    so that an incomplete download is never resumed; opening the folder deletes files without one."""
+    """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`.
+
+    Control files are moved last. So an interrupted move is never resumed, because opening the folder deletes files without
+    a control file.
+    """
     paths = [split_path(file.path) for file in listing.files]
     folders = {data.joinpath(*parts[:depth]) for parts in paths for depth in range(len(parts))}
     controls, sizes = _control_files(listing), {file.path: file.size for file in listing.files}
@@ -269,7 +285,7 @@ def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) 
     for batch in (numbers.keys() - controls, controls):
         for path in batch:
             (data / path).parent.mkdir(parents=True, exist_ok=True)
-            (data / path).touch(exist_ok=False)  # this disk may take two names for one
+            (data / path).touch(exist_ok=False)  # This fails if the disk treats two of the names as equal.
             os.replace(incoming / numbers[path], data / path)
             if not listing.files[int(numbers[path]) - 1].modified:
                 (data / path).touch()
@@ -303,7 +319,7 @@ def finished_files(data: Path) -> tuple[StagedFile, ...]:
 
 def _rename_non_utf8(entries: list[os.DirEntry[str]]) -> int:
     renamed = 0
-    for entry in reversed(entries):  # children before their folders
+    for entry in reversed(entries):  # Children come before their folders.
         name = free = fit(os.fsencode(entry.name).decode(errors="replace"))
         if name != entry.name:
             renamed += 1

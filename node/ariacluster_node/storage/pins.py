@@ -1,7 +1,8 @@
-"""Pins: hidden hard links to the files of groups, for symbolic links from outside to lead to. Blocking; raises `OSError`.
+"""Pins: hidden hard links to the files of groups, which serve as targets for symbolic links from outside the folder.
 
-A pin keeps its content when another file takes the path, and a program that deletes it leaves the file alone.
-It also keeps the space of a deleted file, so its maker must remove it then.
+A pin keeps its content when another file takes the path, and a program that deletes the pin leaves the file alone.
+A pin also keeps a deleted file's disk space in use, so it must be removed with the file. Everything here blocks, and raises
+`OSError`.
 """
 
 import errno
@@ -20,15 +21,15 @@ from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.safe_paths import fingerprint_of, is_unchanged, without_writers
 
 PINS = "pins"
-"""Below a staging folder: `TASK/NUMBER-DIGEST` for each file. With the digest, a name never gets other content."""
+"""The folder for pins in a staging folder. Each is named `TASK/NUMBER-DIGEST`, so that a name never gets other content."""
 
 
 class NoHardLinks(Unavailable):
-    """The disk has no hard links, or this user may make none to a file."""
+    """The disk has no hard links, or this user is not allowed to link to a file."""
 
 
 class Pins:
-    """This node's pins in a download folder."""
+    """Creates and removes this node's pins in a download folder."""
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests) -> None:
         self._folder = folder
@@ -63,6 +64,7 @@ class Pins:
         return False
 
     def remove(self, pin: Path) -> None:
+        """Delete a pin if it exists, and renew the fingerprint of its file, whose ctime changes with that."""
         number = pin.name.partition("-")[0]
         files = self._manifests.files_of(pin.parent.name, int(number), with_removed=True) if number.isdecimal() else {}
         for file in files.values():
@@ -87,14 +89,17 @@ class Pins:
     def _renewing(self, path: str) -> Iterator[os.stat_result]:
         """Yield the status of a file, and renew its fingerprint after the block has made or removed a hard link to it.
 
-        The renewal would hide an edit that keeps size and time. So if a program could write meanwhile, the next check reads it.
+        The new fingerprint would hide an edit that keeps size and modification time. So it is only recorded if no program
+        could write meanwhile. Otherwise the next check reads the file.
         """
         with self._manifests.current(), without_writers(self._folder.root, path) as is_protected:
             before = os.lstat(self._folder.root / path)
             yield before
             after = os.lstat(self._folder.root / path)
             is_same = os.path.samestat(before, after) and is_unchanged(after, before.st_size, before.st_mtime_ns)
-            for head, number, file, _ in self._manifests.owners_of(path) if is_protected and is_same else ():
+            if not (is_protected and is_same):
+                return
+            for head, number, file, _ in self._manifests.owners_of(path):
                 if file.fingerprint != fingerprint_of(before) or file.fingerprint == fingerprint_of(after):
                     continue
                 self._manifests.note(head.id, number, file, fingerprint=fingerprint_of(after))

@@ -43,17 +43,17 @@ _BAD_NAME = {errno.EINVAL, errno.ENOENT, errno.EILSEQ}
 """Errors of file systems that refuse a name."""
 
 MAX_QUICK_COPY_BYTES = 100_000_000
-"""A hard disk copies this much in about a second."""
+"""The most bytes that publishing should copy while other downloads wait. A hard disk needs about a second for them."""
 
 MADE_FOR_GROUP = "group"
-"""The owner of folders that were created for the files of a group."""
+"""The owner attribute (`safe_paths.set_owner`) of folders that were created for a group, and may be deleted with it."""
 
 
 _ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 
 
 class Publisher:
-    """Publishes downloads and copies in one download folder."""
+    """Chooses the paths for finished downloads and copies in one download folder, and renames the files into place."""
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests) -> None:
         self._root = folder.root
@@ -64,18 +64,18 @@ class Publisher:
         """Keeps a folder from being removed as empty between its creation and its first file."""
 
     def plan(self, manifest: Manifest, staged: Mapping[int, Path], scratch: Path, reserved: set[str]) -> Manifest:
-        """Return the manifest with paths and renames for the `staged` files, by number. One that has paths already gets these
-        files back, each at its old path if that is free.
+        """Choose the paths for the `staged` files (by number), and return the manifest with these paths and their renames.
 
-        `scratch`: a folder of the task on their disk. `reserved`: the targets of the batch so far, which this extends. Raises
-        `OSError` and `Unavailable`.
+        If the manifest has paths already, this is a repair, and each file gets its old path if that is free. `scratch` is a
+        hidden folder of the task on the files' disk. `reserved` has the targets of the batch so far, and gets the new ones.
+        Raises `OSError` and `Unavailable`.
         """
         files, dir, claim = list(manifest.files), "/".join(parts_of(manifest.dir)), self._manifests.next_stamp()
         units: dict[str, dict[int, str]] = {}
-        """By the target of a rename: the rest of each file's path."""
+        """For the target of each rename: the paths of its files below that target, by number. Empty for a single file."""
         if any(file.path for file in files):
             units = {files[number - 1].path: {number: ""} for number in staged}
-            # A repair displaces nothing.
+            # A repair never overwrites another file.
             naming = replace(manifest.naming, overwrites=False, merges=False, renames=True)
             manifest = replace(manifest, naming=naming)
         else:
@@ -84,13 +84,8 @@ class Publisher:
             for number, path in enumerate(local_paths([file.name for file in files], scratch), 1):
                 top, slash, below = path.partition("/")
                 units.setdefault(f"{dir}/{top}" if dir else top, {})[number] = slash + below
-        for top in list(units) if manifest.naming.merges else ():
-            single = {top + rest: {number: ""} for number, rest in units[top].items()}
-            # A single file needs no tree to appear at once, and another node may be creating its folder right now.
-            joins = len(single) == 1 or top in reserved or os.path.lexists(self._root / top)
-            if joins and all(self._is_available(path, manifest, reserved) for path in single):
-                del units[top]
-                units |= single
+        if manifest.naming.merges:
+            self._merge_into_existing_folders(units, manifest, reserved)
         moves = []
         for wanted, rests in units.items():
             tree = scratch / f"tree-{min(rests)}" if any(rests.values()) else None
@@ -121,21 +116,37 @@ class Publisher:
             ignores_case=self.ignores_case(scratch),
         )
 
+    def _merge_into_existing_folders(
+        self, units: dict[str, dict[int, str]], manifest: Manifest, reserved: set[str]
+    ) -> None:
+        """Replace the rename of a folder in `units` by one for each file, if the files can join an existing folder."""
+        for top in list(units):
+            single = {top + rest: {number: ""} for number, rest in units[top].items()}
+            # A single file appears atomically anyway, and another node may be creating its folder right now.
+            joins = len(single) == 1 or top in reserved or os.path.lexists(self._root / top)
+            if joins and all(self._is_available(path, manifest, reserved) for path in single):
+                del units[top]
+                units |= single
+
     def ignores_case(self, scratch: Path) -> bool:
         """Return whether the disk of a folder below a staging folder is case-insensitive."""
         return self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0])
 
     def publish_all(self, planned: Sequence[Manifest]) -> list[Manifest | Unavailable]:
-        """Run the renames of a batch, one step at a time for all, to share the fsyncs. A manifest may be one that an earlier
-        try has left unfinished. Names are final only in the results. Raises `Unavailable` if all fail."""
+        """Save the planned manifests and run their renames. Return each finished manifest or its error.
+
+        Each step is done for the whole batch, so that the manifests share the fsyncs. A manifest may be one that an earlier
+        try has left unfinished. Paths can still change, so only those in the results are final. Raises `Unavailable` if the
+        whole batch fails.
+        """
         with as_unavailable("storage.cannot_write"):
-            self._manifests.save(planned)  # also for a later try: its fsync may have failed
+            self._manifests.save(planned)  # A retry saves again, too, because the first fsync may have failed.
             changed: set[Path] = set()
-            prepare = functools.cache(functools.partial(self.prepare, changed))  # most go to the same folder
+            prepare = functools.cache(functools.partial(self.prepare, changed))  # Most files go to the same folder.
             with self.folders_lock:
                 results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
             for folder in changed:
-                with suppress(FileNotFoundError):  # somebody has taken it away already
+                with suppress(FileNotFoundError):  # Somebody has already moved the folder away.
                     sync_path(folder)
             self._manifests.save([result for result in results if isinstance(result, Manifest)])
         return results
@@ -157,19 +168,22 @@ class Publisher:
             self._manifests.forget([manifest.id])
 
     def prepare(self, changed: set[Path], dir: str, is_for_group: bool) -> "_Permissions | None":
-        """Create a destination, and return what its files inherit. Add the folders that must be synced to `changed`."""
+        """Create the destination folder `dir`, and return the permissions that its files must get, if any.
+
+        The folders that must be synced afterwards are added to `changed`.
+        """
         self._folder.check_disk(dir)
-        made = missing_folders(self._root, dir)  # a symlink may have appeared
+        made = missing_folders(self._root, dir)  # This also rejects a symlink that has appeared since the plan.
         for path in made:
             (self._root / path).mkdir(exist_ok=True)
             if is_for_group:
                 set_owner(self._root / path, MADE_FOR_GROUP)
-        changed.update(self._root / path for path in (dir, *(one.rpartition("/")[0] for one in made)))
+        changed.update(self._root / path for path in (dir, *(new.rpartition("/")[0] for new in made)))
         return _Permissions.of(self._root / dir, self._root)
 
     def _run(self, manifest: Manifest, prepare: Callable[[str, bool], "_Permissions | None"]) -> Manifest:
-        """Return the finished manifest."""
-        if manifest.stamp:  # its staged files may seem to be gone, because their disk is
+        """Run the renames of one manifest, and return it with the final paths and fingerprints. Roll back after an error."""
+        if manifest.stamp:  # In a retry, the staged files may only seem to be gone because their disk is unmounted.
             self._folder.check_disk(manifest.dir)
         files, moves = list(manifest.files), list(manifest.moves)
         try:
@@ -178,7 +192,8 @@ class Publisher:
                 if not (is_retry or is_pending):
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), min(move.staged.values()))
                 permissions = prepare(checked(move.target).rpartition("/")[0], False)
-                if is_retry and self._has_appeared(move):  # it gets no fingerprint: a user may have edited it since
+                if is_retry and self._has_appeared(move):
+                    # The file gets no fingerprint, because a user may have edited it since the first try.
                     if is_pending:
                         self._staged(min(move.staged.values())).unlink()
                     continue
@@ -193,7 +208,7 @@ class Publisher:
                         files[number - 1] = replace(files[number - 1], path=path, claim=self._manifests.next_stamp())
                     moves[index] = replace(move, target=target, replaces="")
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
-                claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
+                claim = self._manifests.next_stamp()  # Another file may have claimed the path since the plan.
                 for number in move.staged:
                     files[number - 1] = self._placed(files[number - 1], claim, ctimes.get(number))
         except (OSError, Unavailable):
@@ -205,14 +220,15 @@ class Publisher:
     def _put(
         self, dir: str, source: Path, move: Move, files: Sequence[ManifestFile], is_retry: bool
     ) -> dict[int, int] | None:
-        """Give a file or folder its target's name, and return `_ctimes_in_tree`. Return None if the name is taken."""
+        """Rename a file or folder to the move's target. Return `_ctimes_in_tree`, or None if the name is taken."""
         target = self._root / move.target
         ctimes: dict[int, int] = {}
 
         def rename(path: Path) -> bool:
             is_copy = path != source
             if is_copy and sum(files[number - 1].size for number in move.staged) > MAX_QUICK_COPY_BYTES:
-                # Other downloads have waited for this copy. Those to a known disk are made in the background.
+                # This copy has held up other downloads. Register `dir` as a disk of its own, so that later downloads are
+                # copied there in the background.
                 with suppress(OSError):
                     self._folder.add_disk(dir)
             ctimes.update(_ctimes_in_tree(path, move, files))
@@ -232,15 +248,21 @@ class Publisher:
         )
 
     def replaceable(self, path: str, manifest: Manifest, own_name: str = "") -> str:
-        """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
-        check has found it, see `StoredFiles.check_in_the_way`. `own_name`: that of a group's file."""
+        """Return the fingerprint of the file at `path` if a file of the manifest may overwrite it, or else an empty string.
+
+        The existing file must be as the last check has found it, see `StoredFiles.check_in_the_way`. For a group,
+        `own_name` is the name of the new file.
+        """
         owners = self._manifests.owners_of(path) if os.path.lexists(self._root / path) else []
         if owners and _may_replace(manifest, own_name, owners) and self.has_its_bytes(owners[0].file):
             return owners[0].file.fingerprint
         return ""
 
     def has_its_bytes(self, file: ManifestFile) -> bool:
-        """Like `is_as_written`, but also true if an edit was undone, and the last check has found the file's digests."""
+        """Return whether this program has written the file, and its last check, which is still valid, found the same bytes.
+
+        Unlike `is_as_written`, this accepts another modification time, as after an edit that was undone.
+        """
         status = self._status_as_checked(file)
         return status is not None and (file.is_hashed or is_unchanged(status, file.size, file.modified))
 
@@ -268,9 +290,9 @@ class Publisher:
         return False
 
     def _placed(self, file: ManifestFile, claim: int, ctime_ns: int | None) -> ManifestFile:
-        """Return the file with the fingerprint that it has after its rename, unless somebody has already changed it.
+        """Return the row with its new claim and the fingerprint after its rename; unchanged if the file was already edited.
 
-        `ctime_ns`: its change time, if the rename has kept that.
+        `ctime_ns` is the change time that the file must still have, or None if the rename has changed it.
         """
         with suppress(FileNotFoundError, NotADirectoryError):
             status = os.lstat(self._root / file.path)
@@ -280,7 +302,7 @@ class Publisher:
         return file
 
     def _assemble(self, move: Move, paths: Mapping[int, str]) -> Path:
-        """Return the file or folder to rename."""
+        """Return the file or folder that a move renames. For a folder, first put its files together and sync it."""
         if not move.tree:
             return self._staged(min(move.staged.values()))
         tree = self._staged(move.tree)
@@ -297,25 +319,32 @@ class Publisher:
         return tree
 
     def _roll_back(self, manifest: Manifest) -> None:
-        """If nothing has appeared yet, put the files back, so that the next try may choose another `dir`."""
+        """Undo a failed publication if none of its files is visible yet, so that the next try may choose another `dir`."""
         if any(map(self._has_appeared, manifest.moves)):
             return
         for move in manifest.moves:
-            for number, staged in move.staged.items() if move.tree else ():
+            if not move.tree:
+                continue
+            for number, staged in move.staged.items():
                 with suppress(FileNotFoundError):
                     below = manifest.files[number - 1].path[len(move.target) + 1 :]
                     os.rename(self._staged(move.tree) / below, self._staged(staged))
         self.abandon(manifest)
 
     def _is_pending(self, move: Move) -> bool:
+        """Return whether any file of the move is still in the staging folder."""
         return any(os.path.lexists(self._staged(path)) for path in (move.tree, *move.staged.values()) if path)
 
     def _has_appeared(self, move: Move) -> bool:
-        """A file is linked to its target first, so after a crash it may be in both places."""
+        """Return whether the move has reached its target.
+
+        A file is linked to its target before it is unlinked, so after a crash it may be in both places.
+        """
         source = self._staged(min(move.staged.values()))
         return not self._is_pending(move) or _is_same_file(source, self._root / move.target)
 
     def _staged(self, path: str) -> Path:
+        """Return the full path of a staged file. Raises `Unavailable` unless the manifest's `path` is in a staging folder."""
         if path.startswith("/") or ".." in (parts := path.split("/")) or STAGING not in parts:
             raise Unavailable("storage.path_outside", path=repr(path[:200]))
         return self._root / path
@@ -324,10 +353,14 @@ class Publisher:
         return os.fspath(path)[len(os.path.join(self._root, "")) :]
 
     def free_path(self, wanted: str, reserved: set[str], naming: Naming) -> str:
+        """Return `wanted` if that path is free, or else a numbered one such as `name.1.ext`.
+
+        Raises `Unavailable` if it is taken and `naming` forbids renaming.
+        """
         folder, slash, name = wanted.rpartition("/")
         names = itertools.chain((name,), (numbered(name, number) for number in itertools.count(1)))
-        paths = (folder + slash + one for one in names if one != STAGING)
-        path = next(one for one in paths if one not in reserved and not os.path.lexists(self._root / one))
+        paths = (folder + slash + candidate for candidate in names if candidate != STAGING)
+        path = next(path for path in paths if path not in reserved and not os.path.lexists(self._root / path))
         if path != wanted and not naming.renames:
             raise Unavailable(NAME_TAKEN, path=wanted)
         return path
@@ -340,6 +373,7 @@ def _may_replace(manifest: Manifest, own_name: str, owners: Sequence[Owner]) -> 
         return True
     if writer.head.task == manifest.task:  # Another attempt of the task may be the one that has completed it.
         return False
+    # A copy that arrives late must not overwrite the file of a newer task.
     is_late = not manifest.downloader and writer.head.naming.added_at > naming.added_at
     if naming.overwrites and not is_late:
         return True
@@ -351,12 +385,15 @@ def _may_replace(manifest: Manifest, own_name: str, owners: Sequence[Owner]) -> 
 
 
 def is_used_by_others(manifest: Manifest, owners: Sequence[Owner]) -> bool:
-    """Return whether another task in the list has the file with these owners."""
+    """Return whether a file's `owners` include a task that is still in the list, other than the manifest's own."""
     return any(owner.fate is Fate.LISTED and owner.head.task != manifest.task for owner in owners)
 
 
 def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Unavailable:
-    """Return the result for one item of a batch, or its error."""
+    """Call `do` for one item of a batch, and return its result, or its error instead of raising it.
+
+    An `OSError` becomes an `Unavailable` with the message `error_code`.
+    """
     try:
         return do(*arguments)
     except OSError as error:
@@ -366,8 +403,11 @@ def attempt(error_code: str, do: Callable[..., T], *arguments: object) -> T | Un
 
 
 def local_paths(paths: Sequence[str], scratch: Path) -> list[str]:
-    """Return paths that the disk of the folder `scratch` accepts, and keeps apart. Names stay as they are wherever possible,
-    so they are tried there; a name that it refuses is replaced, as rclone does, and one that is taken gets a number."""
+    """Return a version of each path that the disk of the folder `scratch` accepts, and can tell apart from the others.
+
+    Names stay as they are wherever possible, so they are tried out in `scratch`. A name that the disk refuses is replaced,
+    as rclone does, and one that collides with another gets a number.
+    """
     if portable_paths(map(checked, paths)) == list(paths):
         return list(paths)
     trial = scratch / "names"
@@ -399,7 +439,7 @@ def local_paths(paths: Sequence[str], scratch: Path) -> list[str]:
 
 
 def checked(path: str) -> str:
-    """Raise `Unavailable` if a file could not be read or deleted under this path."""
+    """Return the path, or raise `Unavailable` if it is not a valid relative path for a file in the download folder."""
     try:
         split_path(path)
     except InvalidInput as error:
@@ -408,30 +448,36 @@ def checked(path: str) -> str:
 
 
 class _Permissions(NamedTuple):
-    """The group and ACL that new files inherit from a folder. `setgid`: the mode bit that new subfolders inherit."""
+    """The group and the ACL that new files inherit from a folder. Renamed files don't, so publishing applies them."""
 
     group: int
     setgid: int
+    """The folder's setgid mode bit, which new subfolders inherit; 0 if it is not set."""
     acl: bytes
 
     @classmethod
     def of(cls, destination: Path, root: Path) -> "_Permissions | None":
-        """Return None if the staged files have these already."""
+        """Return the permissions for new files in `destination`, or None if staged files have the right ones already."""
         status, acl = destination.stat(), b""
         setgid = status.st_mode & stat.S_ISGID
-        with suppress(OSError, AttributeError):  # only Linux has this function
+        with suppress(OSError, AttributeError):  # Only Linux has this function.
             acl = os.getxattr(destination, _DEFAULT_ACL)
         is_special = setgid or acl or root.stat().st_mode & stat.S_ISGID
-        return cls(status.st_gid if setgid else os.getegid(), setgid, acl) if is_special else None
+        if not is_special:
+            return None
+        return cls(status.st_gid if setgid else os.getegid(), setgid, acl)
 
     def apply(self, source: Path) -> None:
         """Apply the permissions to a file or a tree, as far as this user is allowed to."""
-        for path in (source, *source.rglob("*")) if source.is_dir() else (source,):
+        paths = (source, *source.rglob("*")) if source.is_dir() else (source,)
+        for path in paths:
             with suppress(OSError):
                 os.chown(path, -1, self.group)
             with suppress(OSError):
-                for name in ((_ACL, _DEFAULT_ACL) if path.is_dir() else (_ACL,)) if self.acl else ():
-                    os.setxattr(path, name, self.acl)
+                if self.acl:
+                    attributes = (_ACL, _DEFAULT_ACL) if path.is_dir() else (_ACL,)
+                    for name in attributes:
+                        os.setxattr(path, name, self.acl)
                 mode = path.stat().st_mode
                 path.chmod(mode & 0o777 | self.setgid if stat.S_ISDIR(mode) else mode & 0o666)
 
@@ -455,7 +501,7 @@ def move_to_free_name(source: Path, target: Path, *, reserved: bool) -> bool:
     """Move `source` to `target`, unless that was done already. Return False if the name is taken.
 
     Other nodes may publish into the same folder, so the name is claimed atomically: with a hard link, or with an empty
-    placeholder that is then replaced. `reserved`: an existing placeholder may be from an earlier try.
+    placeholder that is then replaced. `reserved` says that an existing placeholder may be from an earlier try.
     """
     is_folder = source.is_dir()
     try:
@@ -468,7 +514,7 @@ def move_to_free_name(source: Path, target: Path, *, reserved: bool) -> bool:
             return True
         if error.errno not in _NO_LINKS | {errno.EEXIST}:
             raise
-    if _is_same_file(source, target):  # linked before a crash
+    if _is_same_file(source, target):  # An earlier try has made the link, and crashed before the unlink.
         source.unlink()
         return True
     try:
@@ -479,7 +525,7 @@ def move_to_free_name(source: Path, target: Path, *, reserved: bool) -> bool:
     try:
         os.replace(source, target)
     except OSError as error:
-        if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOTDIR):  # a folder replaces only an empty one
+        if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOTDIR):  # The target is no longer an empty folder.
             return False
         with suppress(OSError):
             if _is_placeholder(source, target):
@@ -489,7 +535,10 @@ def move_to_free_name(source: Path, target: Path, *, reserved: bool) -> bool:
 
 
 def _can_link(source: Path) -> bool:
-    """Return whether the file's disk has hard links. Then an empty file at its target is no placeholder, but somebody's."""
+    """Return whether the disk of `source` supports hard links.
+
+    If so, no placeholders are used there, and an empty file at the target is somebody else's file.
+    """
     link = source.with_name(f"{STAGING}-link")
     try:
         link.unlink(missing_ok=True)

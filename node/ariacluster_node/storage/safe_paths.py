@@ -17,16 +17,17 @@ from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, split_path
 
 _OWNER = "user.ariacluster"
+"""The extended attribute that names the manifest of a published file."""
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
 
 FAT_TIME_STEP_NS, EXFAT_TIME_STEP_NS = 2_000_000_000, 10_000_000
-"""These file systems round times, but some only once the file has left their cache."""
+"""The steps to which FAT and exFAT round modification times. Some drivers round only once the file has left their cache."""
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _FILE = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
-"""Opening a named pipe without `O_NONBLOCK` waits for its writer."""
+"""The flags for opening a file that may be something else. Without `O_NONBLOCK`, a named pipe would wait for its writer."""
 
 
 def parts_of(dir: str) -> tuple[str, ...]:
@@ -69,8 +70,8 @@ def missing_folders(root: Path, dir: str) -> list[str]:
 def open_parent(root: Path, path: str) -> tuple[int, str]:
     """Open the folder of the file `path` below `root`, and return its descriptor and the name of the file.
 
-    `InvalidInput` if the path itself leads out. Links to folders inside `root` are followed; `NotFound` if one leads out or
-    into the staging folder. Raises `OSError`.
+    Symlinks to folders inside `root` are followed. Raises `NotFound` if one leads outside or into the staging folder,
+    `InvalidInput` if the path itself leads outside, and `OSError`.
     """
     *above, name = split_path(path)
     inside = root.resolve()
@@ -79,7 +80,7 @@ def open_parent(root: Path, path: str) -> tuple[int, str]:
         raise _not_regular(root, path)
     descriptor = os.open(inside, _FOLDER)
     try:
-        # Step by step and without following links: one may have been put there since the check.
+        # Open each folder without following symlinks, because somebody may have put one there since the check.
         for part in folder.relative_to(inside).parts:
             below = os.open(part, _FOLDER, dir_fd=descriptor)
             os.close(descriptor)
@@ -94,8 +95,10 @@ def open_parent(root: Path, path: str) -> tuple[int, str]:
 
 
 def open_regular(root: Path, path: str) -> int:
-    """Open the regular file `path` below `root` for reading, and return its descriptor. As `open_parent`; also `NotFound` if
-    the file is a link or anything else that is not a file."""
+    """Open the regular file `path` below `root` for reading, and return its descriptor.
+
+    Raises the errors of `open_parent`, and `NotFound` for a symlink or anything else that is not a regular file.
+    """
     folder, name = open_parent(root, path)
     try:
         descriptor = os.open(name, _FILE, dir_fd=folder)
@@ -113,9 +116,10 @@ def open_regular(root: Path, path: str) -> int:
 
 
 def read_all(root: Path, paths: Iterable[str], max_bytes: int) -> Iterator[tuple[str, bytes]]:
-    """Yield each path below `root` with its content, as far as `open_regular` would open it and it has at most `max_bytes`.
+    """Yield the path and the content of files below `root`, skipping those that are unreadable or have more than `max_bytes`.
 
-    A folder is opened only once for consecutive files, because that takes longer than reading a small one.
+    The rules of `open_regular` apply. A folder is opened only once for consecutive files, because that takes longer than
+    reading a small file.
     """
     for _, siblings in groupby(paths, key=posixpath.dirname):
         with suppress(OSError, NotFound, InvalidInput), ExitStack() as stack:
@@ -130,19 +134,28 @@ def read_all(root: Path, paths: Iterable[str], max_bytes: int) -> Iterator[tuple
 
 
 def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
-    """Return whether it is a regular file with this length (bytes) and time (ns since the epoch)."""
+    """Return whether `status` is that of a regular file with this length (bytes) and modification time (ns since the epoch).
+
+    A time that FAT or exFAT may have rounded counts as equal.
+    """
     is_rounded = status.st_mtime_ns % EXFAT_TIME_STEP_NS == 0 and abs(status.st_mtime_ns - modified) <= FAT_TIME_STEP_NS
     return stat.S_ISREG(status.st_mode) and status.st_size == length and (status.st_mtime_ns == modified or is_rounded)
 
 
 def has_ctime(status: os.stat_result) -> bool:
-    """Return whether the disk records change times. If not, it reports the modification time instead; otherwise the two
-    nearly always differ, because the rename that publishes a file comes after the last write."""
+    """Return whether the disk of a published file records change times (ctime).
+
+    A disk that doesn't reports the modification time instead. On other disks, the two nearly always differ, because the
+    rename that publishes a file comes after the last write.
+    """
     return status.st_ctime_ns != status.st_mtime_ns
 
 
 def fingerprint_of(status: os.stat_result) -> str:
-    """Return what changes with every write to a file, and with some other things: `chmod`, a hard link, a remount."""
+    """Return a file's fingerprint: a string of size, times and inode number, which changes with every write.
+
+    It also changes with `chmod`, a new hard link, and on some disks with a remount.
+    """
     return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}:{status.st_ino}"
 
 
@@ -184,19 +197,24 @@ def remove_empty(root: Path, path: PurePosixPath) -> bool:
 
 
 def set_owner(path: Path | str, manifest_id: str) -> None:
-    """Record the file's manifest in an extended attribute, if the disk supports that. Two downloads of one link may have the
-    same bytes and time, and symlinks or a disk that two folders share may give their file several paths."""
-    with suppress(OSError, AttributeError):  # only Linux has this function
+    """Record the id of a file's manifest in an extended attribute, if the disk supports that.
+
+    Path and content are not enough to tell whose file it is: two downloads of one link may have the same bytes and time,
+    and symlinks or a disk that two folders share may give one file several paths.
+    """
+    with suppress(OSError, AttributeError):  # Only Linux has this function.
         os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)
 
 
 def has_owner(path: Path | str, owner: str) -> bool:
+    """Return whether `set_owner` has recorded this owner for a file or folder."""
     with suppress(OSError, AttributeError):
         return os.getxattr(path, _OWNER, follow_symlinks=False) == owner.encode()
     return False
 
 
 def has_other_owner(descriptor: int, *manifest_ids: str) -> bool:
+    """Return whether `set_owner` has recorded an owner for the open file that is none of these. False if it has no owner."""
     with suppress(OSError, AttributeError):
         return os.getxattr(descriptor, _OWNER) not in map(str.encode, manifest_ids)
     return False
@@ -219,7 +237,7 @@ def real_folder(path: Path) -> bool:
 def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:
     """Return all entries below `folder`, depth first and sorted. Raises `Unavailable` for symlinks and special files."""
     left = _last_first(folder)
-    while left:  # no recursion: a torrent may nest folders beyond Python's limit
+    while left:  # Recursion would fail, because a torrent may nest folders beyond Python's limit.
         entry = left.pop()
         if entry.is_dir(follow_symlinks=False):
             yield entry
@@ -236,15 +254,17 @@ def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
         with tempfile.TemporaryDirectory(suffix=".aria2", dir=folder) as trial:
             fd = os.open(os.path.join(trial, name), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC)
             with open(fd, "wb") as file:
-                file.seek(size)  # writing there would make FAT fill the whole gap
+                file.seek(size)  # Only seek, because writing there would make FAT fill the whole gap.
     except OSError as error:
         return error.errno not in (errno.EINVAL, errno.EFBIG, errno.ENOENT, errno.EILSEQ) or not folder.is_dir()
     return not 0 <= resource.getrlimit(resource.RLIMIT_FSIZE)[0] < size
 
 
 def remove(path: Path, unlink: Callable[[str], None] | None = None) -> None:
-    """Remove a file, a symlink or a folder of any depth, if it exists. `unlink` removes each file of a folder.
-    Raises `OSError`."""
+    """Remove a file, a symlink or a folder of any depth, if it exists. Raises `OSError`.
+
+    `unlink` is used instead of `os.unlink` for the files in a folder.
+    """
     if not path.is_dir() or path.is_symlink():
         path.unlink(missing_ok=True)
         return
@@ -270,7 +290,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     try:
         fd = os.open(temporary, flags, mode)
-    except FileExistsError:  # left by a crash, possibly with another mode
+    except FileExistsError:  # A crash has left the file, possibly with another mode.
         temporary.unlink(missing_ok=True)
         fd = os.open(temporary, flags, mode)
     try:
@@ -279,7 +299,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
             left = left[os.write(fd, left) :]
         os.fsync(fd)
     except OSError:
-        temporary.unlink(missing_ok=True)  # It may have taken the last free space.
+        temporary.unlink(missing_ok=True)  # The partial file may have taken the last free space.
         raise
     finally:
         os.close(fd)

@@ -6,14 +6,18 @@ from pathlib import Path
 
 
 class SharedLedger:
-    """One file `DEVICE.PID` per node and disk in `folder`. Without a writable folder, each node only knows its own."""
+    """Shares disk reservations between the nodes on one machine, through one file `DEVICE.PID` per disk and node in `folder`.
+
+    If the folder is not writable, each node knows only its own reservations.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.published: dict[int, int] = {}
-        """This node's bytes by device."""
+        """The reserved bytes that this node has written to the ledger, by device number."""
         self._folder = folder
 
     def publish(self, device: int, reserved: int) -> None:
+        """Record that this node has reserved so many bytes on a disk. 0 removes its file."""
         if reserved == self.published.get(device, 0):
             return
         file = self._folder / f"{device}.{os.getpid()}"
@@ -29,6 +33,7 @@ class SharedLedger:
                 file.unlink()
 
     def reserved_by_others(self, device: int) -> int:
+        """Return the bytes that the other running nodes have reserved on a disk."""
         total = 0
         with suppress(OSError):
             for file in self._folder.glob(f"{device}.*"):

@@ -14,6 +14,7 @@ from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.interface import (
+    DownloadStorage,
     Incoming,
     Listing,
     OpenRequest,
@@ -29,7 +30,7 @@ from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
 _ARRIVING = "arriving"
-"""Beside the data folder: the files from another node, until they are complete."""
+"""The folder in a task's staging folder that receives files from another node, until they are complete."""
 
 T = TypeVar("T")
 
@@ -56,8 +57,8 @@ class TaskLocks:
                 self._released.notify_all()
 
 
-class LocalDownloadStorage:
-    """Implement `DownloadStorage` in the download folder `root`. `files`: its finished files. Call `close` in the end."""
+class LocalDownloadStorage(DownloadStorage):
+    """The `DownloadStorage` for the download folder `root` on this machine. Call `close` in the end."""
 
     def __init__(self, root: Path, node_id: str, data_folder: Path, node_name: str = "") -> None:
         self.root = root.absolute()
@@ -66,9 +67,11 @@ class LocalDownloadStorage:
         self._manifests = Manifests(self._folder, data_folder)
         self._publisher = Publisher(self._folder, self._manifests)
         self.files = StoredFiles(self._folder, self._manifests, self._publisher, node_name or node_id)
+        """The finished files in the download folder."""
         self._finished = FinishedDownloads(self._folder, self._manifests, self._publisher, self.files.account)
 
     def close(self) -> None:
+        """Close the index of the manifests."""
         self._manifests.close()
 
     async def list_staging(self) -> dict[str, StagingFolder]:
@@ -86,7 +89,10 @@ class LocalDownloadStorage:
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
         def open_all() -> list[Path | Unavailable]:
             published = self._finished.receipts_of(task_ids)
-            return [attempt("storage.cannot_prepare", self._open, one, one.task_id in published) for one in requests]
+            return [
+                attempt("storage.cannot_prepare", self._open, request, request.task_id in published)
+                for request in requests
+            ]
 
         task_ids = [request.task_id for request in requests]
         return await self._batch(task_ids, "storage.cannot_prepare", open_all)
@@ -112,7 +118,7 @@ class LocalDownloadStorage:
     async def finish_file(self, task_id: str, name: str, path: str | None) -> Path | None:
         def keep() -> Path | None:
             data = self._existing_data(task_id)
-            # Opening the data folder again would delete the file, because it no longer has a control file.
+            # Keep the file outside the data folder, where the next `open` would delete it for lack of a control file.
             kept = data.with_name(f"complete-{name}")
             if path is not None:
                 try:
@@ -185,7 +191,7 @@ class LocalDownloadStorage:
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         def discard_all() -> list[Unavailable | None]:
-            self._folder.has_staging()  # refuses while the disk is not mounted
+            self._folder.has_staging()  # This raises while the disk is not mounted.
             return [attempt("storage.cannot_delete", self._discard, task_id) for task_id in task_ids]
 
         return await self._batch(task_ids, "storage.cannot_delete", discard_all)
@@ -203,7 +209,10 @@ class LocalDownloadStorage:
     async def _batch(
         self, task_ids: Sequence[str], error_code: str, work: Callable[[], list[T | Unavailable]]
     ) -> list[T | Unavailable]:
-        """Return the result for each task, or the error of the whole batch. It runs in one thread, under their locks."""
+        """Run `work` in a thread under the locks of these tasks, and return its result for each task.
+
+        If the whole batch fails, each task gets that error as its result.
+        """
 
         def run() -> list[T | Unavailable]:
             with self._task_locks.of(task_ids):
@@ -225,7 +234,8 @@ class LocalDownloadStorage:
             with self._task_locks.of((name,)):
                 found[name] = self._finished.inspect(name)
         for staging in self._folder.stagings()[1:]:
-            with suppress(OSError):  # its disk was away when these tasks ended
+            # Delete what tasks have left on a further disk that was unmounted when they ended.
+            with suppress(OSError):
                 for name in filter(TASK_ID.fullmatch, set(os.listdir(staging)) - found.keys()):
                     remove(staging / name)
         return found
@@ -233,7 +243,7 @@ class LocalDownloadStorage:
     def _open(self, request: OpenRequest, has_receipt: bool) -> Path:
         task_id, folder = request.task_id, self._folder.of_task(request.task_id)
         data = folder / DATA
-        # The receipt would apply to the new download after a crash.
+        # Give up an old receipt, because after a crash it would be taken for that of the new download.
         if has_receipt:
             self._discard(task_id)
             if receipt := self._finished.receipt_of(task_id):
@@ -241,11 +251,11 @@ class LocalDownloadStorage:
         try:
             os.mkdir(folder)
         except FileExistsError:
-            self._folder.data_of(task_id)  # rejects symlinks
+            self._folder.data_of(task_id)  # This rejects symlinks.
             if request.discard_existing or self._finished.has_lost_data(task_id):
                 self._discard(task_id)
-            remove(folder / _ARRIVING)  # left by an unfinished transfer
-            for path in (folder, data):  # not the parents: their disk may have been unmounted
+            remove(folder / _ARRIVING)  # An unfinished transfer may have left this.
+            for path in (folder, data):  # Don't create the parents: their disk may have been unmounted.
                 path.mkdir(exist_ok=True)
             _remove_unresumable_files(data)
             self._finished.remove_mark(task_id)
@@ -271,10 +281,10 @@ class LocalDownloadStorage:
         self._finished.remove_mark(task_id)
         try:
             receipt = self._finished.receipt_of(task_id)
-        except OSError:  # freeing space must not need any
+        except OSError:  # The index may fail on a full disk, and freeing space must still work then.
             receipt = None
         if receipt and receipt.moves:
-            with suppress(OSError):  # the files count as missing either way
+            with suppress(OSError):  # The unpublished files count as missing even if this fails.
                 self._publisher.abandon(receipt)
         with self.files.unlinking(receipt.id) if receipt else nullcontext() as unlink:
             for staging in reversed(self._folder.stagings()):
@@ -300,7 +310,7 @@ def _remove_unresumable_files(data: Path) -> None:
     found = list(list_tree(data))
     partial = partial_downloads.describe(data) if found else None
     kept = {data / file.path for file in partial.files} if partial else set()
-    for entry in reversed(found):  # children before their folders
+    for entry in reversed(found):  # Children come before their folders.
         path = Path(entry.path)
         if path not in kept and not (path.is_dir() and any(path.iterdir())):
             remove(path)

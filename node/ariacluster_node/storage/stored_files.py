@@ -42,14 +42,17 @@ from ariacluster_node.storage.safe_paths import (
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
 
 ROWS_PER_SAMPLE = 100
-"""Files that are looked at in one step to find out whether any is left. Usually, the first one is."""
+"""How many rows are checked at a time to find out whether a removed group has any file left. Usually, the first one is."""
 
 _INCOMING = "copies"
-"""Below a staging folder: one folder for each task whose files arrive from other nodes."""
+"""The folder in a staging folder for files that arrive from other nodes. It has one subfolder for each task."""
 
 
 class StoredFiles(CheckedFiles):
-    """The finished files in `folder`, by the id of their manifest and their number. `node_name` is for messages."""
+    """The finished files in the download folder `folder`, each named by the id of its manifest and its number.
+
+    `node_name` is used in error messages.
+    """
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, node_name: str) -> None:
         super().__init__(folder, manifests, node_name)
@@ -64,11 +67,16 @@ class StoredFiles(CheckedFiles):
     async def delete(
         self, manifest_id: str, proof: Proof | None = None, page: Collection[int] | None = None
     ) -> list[str]:
-        """Delete the files that a `check` has found intact and that have their time, and the folders of their own that are
-        empty then. Without `proof`, a user has asked for it. Return the paths of the files that stay. Raises `Unavailable`."""
+        """Delete the unchanged files of a manifest, and folders that become empty. Return the paths of the files that stay.
+
+        Only files that a `check` has found intact and that still have their modification time are deleted. With a `proof`,
+        only those that it covers are; without one, a user must have asked for the deletion. `page` limits the file numbers.
+        Raises `Unavailable`.
+        """
 
         kept = []
-        for numbers in [page] if page else await self.pages(manifest_id):
+        pages = [page] if page else await self.pages(manifest_id)
+        for numbers in pages:
             kept += await in_thread("storage.cannot_delete", self._deleter.delete, manifest_id, numbers, proof)
         return kept
 
@@ -92,7 +100,10 @@ class StoredFiles(CheckedFiles):
         return await read_in_thread(self._publisher.finish, manifest) if manifest and manifest.moves else manifest
 
     async def incoming_folder(self, task_id: str, dir: str) -> Path:
-        """Create the folder for the task's files on the disk of `dir`. Raises `Unavailable` if they could not be published."""
+        """Create and return the hidden folder in which the task's files arrive, on the disk of the destination `dir`.
+
+        Raises `Unavailable` if files could not be published in `dir`.
+        """
         return await in_thread("storage.cannot_prepare", self._make_incoming, task_id, dir)
 
     def _make_incoming(self, task_id: str, dir: str) -> Path:
@@ -105,14 +116,17 @@ class StoredFiles(CheckedFiles):
     async def add(
         self, manifest: Manifest, listing: Listing, numbers: Container[int] | None, incoming: Path
     ) -> Manifest:
-        """Publish the files of `listing` that have arrived in `incoming`: all for a new manifest, or these for a known one."""
+        """Publish files of `listing` that have arrived in the folder `incoming`, and return their saved manifest.
+
+        `numbers` is None for a new copy, and has the numbers of the files to replace for a repair.
+        """
 
         def publish() -> Manifest:
             known = self._manifests.get(manifest.id) or manifest
-            if known.files and numbers is None:  # another node of this folder was faster
+            if known.files and numbers is None:  # Another node of this folder has published the copy first.
                 raise NotReady("file_error.outdated")
             files = list(known.files) or [
-                ManifestFile(name=one.path, size=one.size, modified=0) for one in listing.files
+                ManifestFile(name=file.path, size=file.size, modified=0) for file in listing.files
             ]
             staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
             for number in staged:
@@ -125,9 +139,9 @@ class StoredFiles(CheckedFiles):
         return await in_thread("storage.cannot_publish", publish)
 
     async def incoming_tasks(self) -> list[str]:
-        """Return the tasks of which files have begun to arrive."""
+        """Return the ids of the tasks that have a folder for files from other nodes, on any disk."""
         found = await read_in_thread(
-            lambda: [path.name for one in self._folder.stagings() for path in one.glob(f"{_INCOMING}/*")]
+            lambda: [path.name for staging in self._folder.stagings() for path in staging.glob(f"{_INCOMING}/*")]
         )
         return list(filter(TASK_ID.fullmatch, found))
 
@@ -138,19 +152,24 @@ class StoredFiles(CheckedFiles):
             for own in self._folder.stagings():
                 for node in (path for path in own.parent.glob("*") if path.name not in members and path != own):
                     paths = (*node.glob("*"), *node.glob(f"{_INCOMING}/*"), *node.glob(f"{PINS}/*"))
-                    for path in paths if TASK_ID.fullmatch(node.name) else ():
+                    if not TASK_ID.fullmatch(node.name):  # Node ids have the same form as task ids.
+                        continue
+                    for path in paths:
                         if has_ended(path.name) and not (node.is_symlink() or path.parent.is_symlink()):
                             remove(path)
 
         await in_thread("storage.cannot_delete", discard)
 
     async def discard_incoming(self, task_id: str) -> None:
-        """Delete what has arrived of the task's files and is not published."""
+        """Delete the task's files that have arrived from other nodes but are not published."""
 
         def discard() -> None:
             name = self._folder.of_task(task_id).name
-            if folders := list(filter(os.path.lexists, (one / _INCOMING / name for one in self._folder.stagings()))):
-                unfinished = [one.id for one in self._manifests.heads_of(task_id) if one.moves and not one.downloader]
+            on_all_disks = (staging / _INCOMING / name for staging in self._folder.stagings())
+            if folders := list(filter(os.path.lexists, on_all_disks)):
+                unfinished = [
+                    head.id for head in self._manifests.heads_of(task_id) if head.moves and not head.downloader
+                ]
                 for manifest in filter(None, map(self._manifests.get, unfinished)):
                     self._publisher.abandon(manifest)
                 for folder in folders:
@@ -161,7 +180,7 @@ class StoredFiles(CheckedFiles):
     # -- groups ---------------------------------------------------------------------------------------------------
 
     async def rows(self, request: RowsRequest) -> Rows:
-        """Return rows of a group's manifest, with the faults of their files unless the request has a cursor."""
+        """Answer a `RowsRequest` from this folder. The rows include their files' faults, unless the request has a cursor."""
         if request.measure:
             return Rows({}, measured_bytes=await read_in_thread(self._bytes_below, request.measure))
         last = await read_in_thread(self._manifests.last_number, request.task)
@@ -183,7 +202,7 @@ class StoredFiles(CheckedFiles):
         return Rows({n: FileRow(file, faults[n].message if n in faults else "") for n, file in files.items()}, last)
 
     def _vacated(self, group_id: str, displaced: Mapping[int, ManifestFile]) -> dict[int, AriaClusterError]:
-        """Return the displaced files whose name has become free as missing, so that a sync puts them in their places."""
+        """Return a "missing" fault for each displaced file whose usual path has become free, so that a sync moves it there."""
         head = self._manifests.get(group_id)
         return {
             number: NotFound("file_error.missing", name=file.usual_path, node=self._node_name)
@@ -192,8 +211,10 @@ class StoredFiles(CheckedFiles):
         }
 
     async def check_page(self, head: Manifest, numbers: range) -> Findings:
-        """Check files of a group that is being completed here. Displaced ones get their names if that is possible now.
-        One whose publishing fails counts as missing."""
+        """Check one page of a group's files, and move displaced files to their usual paths where that is possible now.
+
+        A file whose move fails is reported as missing.
+        """
         files, faults, _ = findings = await self.check(head.id, numbers=numbers)
         displaced = {
             number: NewFile(without_place(file), self._root / file.path)
@@ -208,7 +229,7 @@ class StoredFiles(CheckedFiles):
         return findings
 
     async def small_files(self, request: BatchRequest) -> dict[int, bytes]:
-        """Return the requested files by number, as far as they have their digests and fit into a batch."""
+        """Return the contents of the requested small files by number, as far as they are intact and fit into a batch."""
 
         def read() -> dict[int, bytes]:
             found, room = {}, MAX_BATCH_BYTES
@@ -223,12 +244,15 @@ class StoredFiles(CheckedFiles):
         return await read_in_thread(read)
 
     async def staged_file(self, head: Manifest, row: ManifestFile, path: Path) -> NewFile:
-        """Return a complete download as a file for `publish_part`. If its destination is on another disk, copy it there."""
+        """Turn a group's file that aria2 has downloaded to `path` into a `NewFile` for `publish_part`.
+
+        If its destination is on another disk, the file is copied there.
+        """
         status = await read_in_thread(path.lstat)
         row = replace(row, size=status.st_size, modified=status.st_mtime_ns)
         if row.size <= BLOCK_BYTES:
             content = await read_in_thread(path.read_bytes)
-            # Publishing writes the file anew, so a folder of small files would otherwise take its space twice.
+            # Publishing writes the content to a new file, so a folder of small files would otherwise take its space twice.
             await in_thread("storage.cannot_delete", path.unlink)
             return NewFile(row, content)
         incoming = await self.incoming_folder(head.task, posixpath.dirname(posixpath.join(head.dir, row.name)))
@@ -237,9 +261,8 @@ class StoredFiles(CheckedFiles):
         await read_in_thread(lambda: (incoming / path.name).mkdir(exist_ok=True))
         source = FolderSource(path.parent, Listing(files=(whole_file(path.name, row.size, row.modified),)))
         listing = await Transfer(source, IncomingFiles(incoming / path.name)).run()
-        await in_thread(
-            "storage.cannot_delete", path.unlink
-        )  # Otherwise the whole group would pile up on the first disk.
+        # Delete the source at once. Otherwise the whole group would pile up on the first disk.
+        await in_thread("storage.cannot_delete", path.unlink)
         return NewFile(replace(row, digests=listing.files[0].digests), incoming / path.name / "1")
 
     async def publish_part(self, head: Manifest, files: Mapping[int, NewFile]) -> dict[int, Unavailable]:
@@ -251,14 +274,14 @@ class StoredFiles(CheckedFiles):
         return await in_thread("storage.cannot_publish", self._parts.publish, head, files)
 
     async def inherit(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> dict[int, ManifestFile]:
-        """See `PartPublisher.inherit`."""
+        """Take over the `wanted` files that a removed group has left with the same content. Return their new rows by number."""
         if not (wanted and await self._has_predecessor(head)):
             return {}
         await self.check_in_the_way(head.dir, [row.name for row in wanted.values()])
         return await in_thread("storage.cannot_write", self._parts.inherit, head, wanted)
 
     async def forecast(self, head: Manifest, wanted: Mapping[int, ManifestFile]) -> Forecast:
-        """Return what publishing these files of a group will do with those that have their names now."""
+        """Predict what publishing these files of a group will do with the existing files at their paths."""
 
         def measure() -> dict[int, int]:
             sizes = {}
@@ -278,17 +301,19 @@ class StoredFiles(CheckedFiles):
         return 0 if is_missing else allocated_bytes(self._root / path)
 
     async def _has_predecessor(self, head: Manifest) -> bool:
+        """Return whether a removed group with the same source has left files in this folder."""
         return any(gone.source == head.source for gone in await read_in_thread(self._manifests.gone_groups))
 
     async def release(self, head: Manifest, *, is_deleted: bool) -> None:
-        """End a task's part in this folder; see `Manifests.hand_over`."""
+        """Pass a manifest's files to the groups that have borrowed them, before it is forgotten (`Manifests.hand_over`)."""
         await read_in_thread(lambda: self._manifests.hand_over(head, is_deleted=is_deleted))
 
     async def discard_originals(self, group_id: str) -> None:
+        """Delete the displaced files that a removed group has in `ORIGINALS`."""
         await in_thread("storage.cannot_delete", self._parts.discard_originals, group_id)
 
     async def forget_gone_groups(self) -> None:
-        """Forget the groups that are gone and have no file left to inherit, so that their records don't pile up."""
+        """Forget the manifests of removed groups that have no file left to inherit, so that they don't pile up."""
         for head in await read_in_thread(self._manifests.gone_groups):
             if not await read_in_thread(self._has_files, head.id):
                 await self.discard_originals(head.id)

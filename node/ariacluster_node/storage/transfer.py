@@ -1,4 +1,4 @@
-"""The one way in which files get from one place to another: copies, repairs, reuse, hand-offs and second disks.
+"""Transfer files block by block. Copies, repairs, reused files, hand-offs and moves to another disk all use this.
 
 The receiver fills numbered files in order, so it resumes at their lengths, from any source. It can follow a download that is
 still running, and pass on what it has. No byte counts before its block has been compared with the source's digest.
@@ -29,31 +29,39 @@ from ariacluster_node.system.speed_meter import SpeedMeter
 log = structlog.get_logger()
 
 PIECE_BYTES = 1 << 20
-PIECES_IN_FLIGHT = 2
-"""The largest request, and how many are under way on a slow link. An interruption loses no more than these."""
+"""The most bytes that one request asks for."""
 
-MAX_PIECES_IN_FLIGHT, READ_AHEAD_S = 8, 0.2
-"""A fast link gets as many pieces as it carries in this time, up to that number. With two, it would be idle whenever a
-disk or a hash is a few milliseconds late."""
+PIECES_IN_FLIGHT = 2
+"""How many requests are under way on a slow link. An interruption loses no more than their bytes."""
+
+MAX_PIECES_IN_FLIGHT = 8
+"""How many requests may be under way on a fast link.
+
+With only two, the link would be idle whenever a disk or a hash is a few milliseconds late.
+"""
+
+READ_AHEAD_S = 0.2
+"""A fast link has as many requests under way as it has answered within this many seconds."""
 
 MAX_MISMATCHES = 3
-"""Blocks of one file that are fetched again before the transfer fails."""
+"""How many damaged blocks of one file are fetched again before the transfer fails."""
 
 MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
-"""Limits of a listing, and of each of its files."""
+"""Limits for a listing from another node: its number of files, and the size and the number of segments of each file."""
 
 SLOW_S = 1.0
-"""A transfer that waits this long for a piece releases its slot and continues without one."""
+"""A transfer that waits this many seconds for a piece stops counting against the limit of concurrent transfers."""
 
 FOLLOW_S = 0.2
-"""Seconds until a running download is asked again how far it is."""
+"""Seconds between two requests for the progress of a download that is being copied while it runs."""
 
 
 class Mismatch(Conflict):
-    """A block differs from its digest."""
+    """A block that has arrived differs from the source's digest."""
 
 
 def whole_file(path: str, size: int, modified: int = 0, digests: bytes = b"") -> ListedFile:
+    """Return the listing entry for a file that the source has completely, without holes."""
     return ListedFile(path, size, ((0, size),) if size else (), modified, digests)
 
 
@@ -71,23 +79,25 @@ def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
 
 
 class _Damage(NamedTuple):
-    """The number of a file, and the offset of its block that differs."""
+    """A block that differs from its digest: the number of its file, and its offset in bytes."""
 
     number: int
     offset: int
 
 
 class _Arriving:
-    """One file of a transfer. `length`: bytes up to which it is written. `digests`: of its blocks so far, of which the first
-    `compared` agree with the source."""
+    """The progress of one file of a transfer."""
 
     def __init__(self, file: ListedFile, length: int) -> None:
         self.file = file
         self.length = length
+        """The offset up to which the file has been written."""
         self.digests: list[tuple[int, bytes]] = []
+        """The block number and the digest of each block that has been hashed here."""
         self.compared = 0
+        """How many of `digests` have been found to agree with the source."""
         self.theirs = (0, b"")
-        """The number of a block, and the source's digests from there."""
+        """The source's digests that are at hand: the number of the first block, and the digests from there on."""
 
     def missing(self) -> Iterator[tuple[int, int]]:
         """Yield offset and length of the pieces that the source has and this file lacks."""
@@ -107,10 +117,10 @@ class _Arriving:
 
 
 class Transfer:
-    """Fetches the files of `source` into `incoming`. It holds one of the `slots` only while it fills the link:
-    not for a few bytes, nor while it waits for a download, a speed limit or a slow node.
+    """Fetches the files of `source` into `incoming`, and verifies each block.
 
-    `total` and `completed` are its progress in bytes.
+    `slots` limits the concurrent transfers. A transfer holds a slot only while it can fill the link: not for a few bytes,
+    and not while it waits for a running download, a speed limit or a slow node.
     """
 
     def __init__(
@@ -121,8 +131,12 @@ class Transfer:
         throttles: Sequence[Throttle] = (),
         slots: asyncio.Semaphore | None = None,
     ) -> None:
-        self.total = self.completed = 0
+        self.total = 0
+        """The bytes of all wanted files."""
+        self.completed = 0
+        """The bytes that have arrived, including those from an earlier try."""
         self.is_active = False
+        """Whether the transfer has begun to fetch, instead of waiting for a slot or a listing."""
         self._source = source
         self._incoming = incoming
         self._throttles = throttles
@@ -133,42 +147,50 @@ class Transfer:
 
     @property
     def speed(self) -> int:
-        """Bytes per second."""
+        """The current speed in bytes per second."""
         return self._received.speed
 
     async def run(self, numbers: Collection[int] | None = None) -> Listing:
-        """Fetch, compare and sync all files, or these. Return the listing with their digests.
+        """Fetch, verify and sync the files with these `numbers` (None: all). Return the listing with their digests.
 
         Raises the errors of the source, `Unavailable` if this disk fails, and `Mismatch` if blocks keep arriving damaged.
         """
         mismatches: Counter[str] = Counter()
         while True:
             listing = await self._source.listing()
-            if listing.files or listing.is_complete:  # a download has none while it is being published
+            if listing.files or listing.is_complete:  # A download lists no files while it is being published.
                 await self._prepare(listing, numbers)
             try:
-                if listing.is_complete or (listing.files and any(one.missing_bytes for one in self._files.values())):
+                if listing.is_complete or (listing.files and self._missing_bytes):
                     async with AsyncExitStack() as slot:
-                        if self._slots and sum(one.missing_bytes for one in self._files.values()) > BLOCK_BYTES:
+                        if self._slots and self._missing_bytes > BLOCK_BYTES:
                             await slot.enter_async_context(self._slots)
                         self.is_active = True
                         await self._fetch(listing.is_complete, slot)
                 else:
                     await asyncio.sleep(FOLLOW_S)
             except Mismatch as mismatch:
-                mismatches[mismatch.message] += 1  # it names the file
+                mismatches[mismatch.message] += 1  # The message names the file, so this counts per file.
                 if mismatches[mismatch.message] > MAX_MISMATCHES:
                     raise
                 self._source.distrust()
                 continue
             if listing.is_complete:
-                await self._incoming.finish({number: one.file for number, one in self._files.items()})
-                digests = {number: b"".join(digest for _, digest in one.digests) for number, one in self._files.items()}
-                files = (
-                    replace(file, digests=digests.get(n, file.digests))
-                    for n, file in enumerate(listing.files, listing.first)
-                )
-                return replace(listing, files=tuple(files))
+                await self._incoming.finish({number: arriving.file for number, arriving in self._files.items()})
+                return self._with_digests(listing)
+
+    @property
+    def _missing_bytes(self) -> int:
+        return sum(arriving.missing_bytes for arriving in self._files.values())
+
+    def _with_digests(self, listing: Listing) -> Listing:
+        """Return the listing with the digests of the files that this transfer has hashed."""
+        digests = {
+            number: b"".join(digest for _, digest in arriving.digests) for number, arriving in self._files.items()
+        }
+        numbered = enumerate(listing.files, listing.first)
+        files = (replace(file, digests=digests.get(number, file.digests)) for number, file in numbered)
+        return replace(listing, files=tuple(files))
 
     async def prefetch(self, listing: Listing) -> None:
         """Fetch what a running download has now, so that a later `run` has less to do. Raises like `run`."""
@@ -185,8 +207,11 @@ class Transfer:
         return await self._incoming.read(number, offset, length)
 
     async def _prepare(self, listing: Listing, numbers: Collection[int] | None) -> None:
+        """Create the wanted files of a new listing, keep the progress of those that are known, and update the totals."""
         wanted = {n: file for n, file in enumerate(listing.files, listing.first) if numbers is None or n in numbers}
-        known = {n: one for n, one in self._files.items() if n in wanted and one.file.size == wanted[n].size}
+        known = {
+            n: arriving for n, arriving in self._files.items() if n in wanted and arriving.file.size == wanted[n].size
+        }
         whole = wanted if listing.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
         if new := {number: file for number, file in whole.items() if number not in known}:
             known |= {n: _Arriving(new[n], length) for n, length in (await self._incoming.prepare(new)).items()}
@@ -194,12 +219,16 @@ class Transfer:
             known[number].file, known[number].theirs = file, (0, file.digests)
         self._files = known
         self.total = sum(file.length for file in whole.values())
-        missing = (one.missing_bytes if listing.is_complete else one.file.size - one.length for one in known.values())
-        self.completed = self.total - sum(missing)
+        if listing.is_complete:
+            missing = self._missing_bytes
+        else:
+            missing = sum(arriving.file.size - arriving.length for arriving in known.values())
+        self.completed = self.total - missing
         async with self._written:
             self._written.notify_all()
 
     async def _fetch(self, is_complete: bool, slot: AsyncExitStack) -> None:
+        """Fetch and write all missing pieces in order, with several requests under way. Close `slot` if the source is slow."""
         pieces = ((number, *piece) for number, file in self._files.items() for piece in file.missing())
         flight: deque[tuple[int, int, asyncio.Task[bytes]]] = deque()
         check: asyncio.Task[_Damage | None] | None = None
@@ -251,8 +280,10 @@ class Transfer:
         return b"".join(parts)
 
     async def _check(self, number: int, is_complete: bool) -> _Damage | None:
-        """Hash the blocks that are whole, while they are still in the page cache. Compare them if the source is complete,
-        and return the first that differs."""
+        """Hash the whole blocks of a file that have arrived, while they are still in the page cache.
+
+        If the source `is_complete`, compare them with its digests, and return the first block that differs.
+        """
         file = self._files[number]
         end = file.file.size if is_complete and not file.missing_bytes else file.length
         while (block := file.next_block()) is not None and min(file.file.size, (block + 1) * BLOCK_BYTES) <= end:
@@ -292,10 +323,11 @@ def _is_plausible(file: ListedFile) -> bool:
     return end <= file.size <= MAX_FILE_BYTES and len(file.segments) <= MAX_SEGMENTS and abs(file.modified) < 1 << 63
 
 
-class IncomingFiles:
-    """Implement `Incoming` in `folder`, which exists. It grows the `reservation` as needed, and raises `NoRoom`.
+class IncomingFiles(Incoming):
+    """Stores the files of a transfer under their numbers in `folder`, which must exist.
 
-    Without one, the caller has reserved the space.
+    It grows the `reservation` as needed, and raises `NoRoom` if that fails. Without one, the caller must have reserved the
+    space.
     """
 
     def __init__(self, folder: Path, reservation: Reservation | None = None) -> None:
@@ -351,15 +383,15 @@ class IncomingFiles:
                         set_time(path, file.modified)
                     sync_path(path)
                 except OSError:
-                    remove(path)  # Linux reports a lost write only once
+                    remove(path)  # Linux reports a lost write only once, so the next try would not notice it.
                     raise
             sync_path(self._folder)
 
         await in_thread("storage.cannot_write", work)
 
 
-class FolderSource:
-    """Implement `Source` for the files of `listing` in `folder`, to which nothing writes."""
+class FolderSource(Source):
+    """A `Source` for the files of `listing` in a local `folder`. Nothing may write to them meanwhile."""
 
     def __init__(self, folder: Path, listing: Listing) -> None:
         self._folder = folder
@@ -378,7 +410,7 @@ class FolderSource:
         return await in_thread("storage.cannot_read", _hash_block, self._folder, file.path, file.size, first)
 
     def distrust(self) -> None:
-        """There is no other source."""
+        """Do nothing, because a local folder has no other sender to switch to."""
 
     def _file(self, number: int) -> ListedFile:
         if not 0 < number <= len(self._listing.files):
@@ -399,9 +431,10 @@ def _hash_block(folder: Path, path: str, size: int, block: int) -> bytes:
 
 
 def set_time(path: Path | str, modified: int) -> None:
+    """Set a file's modification time (ns since the epoch), if this user is allowed to."""
     try:
         os.utime(path, ns=(modified, modified))
-    except PermissionError:  # a network share whose files all belong to another user
+    except PermissionError:  # On some network shares, all files belong to another user.
         log.debug("time not set", path=str(path))
 
 

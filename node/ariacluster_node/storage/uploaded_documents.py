@@ -1,4 +1,4 @@
-"""Uploaded documents, in files named by their SHA-256. They are written atomically and verified when read.
+"""Store uploaded documents, such as torrent files, under their SHA-256. They are written atomically and verified when read.
 
 They are encrypted, because their links may contain passkeys and passwords. The key is in a file beside their folder. It is
 not the cluster's key, which changes when clusters merge.
@@ -48,7 +48,7 @@ class DocumentFolder:
         return await asyncio.to_thread(self._known)
 
     async def remove(self, digest: str) -> None:
-        """Delete a document. Unknown: no-op."""
+        """Delete a document, if it exists."""
         await asyncio.to_thread(self._path(digest).unlink, True)
 
     def _put(self, digest: str, data: bytes) -> None:
@@ -57,7 +57,7 @@ class DocumentFolder:
             raise InvalidInput("document.wrong_digest")
         try:
             self._folder.mkdir(mode=_PRIVATE_FOLDER, parents=True, exist_ok=True)
-            with self._write_lock:  # a request and the background fetch may bring the same document
+            with self._write_lock:  # A request and the background fetch may bring the same document at once.
                 if not path.is_file():
                     write_durably(path, self._cipher().encrypt(data, None), mode=_PRIVATE_FILE)
         except OSError as error:
@@ -67,7 +67,7 @@ class DocumentFolder:
         path = self._path(digest)
         try:
             data = path.read_bytes()
-            with suppress(InvalidTag, ValueError):  # the digest decides whether it is damaged
+            with suppress(InvalidTag, ValueError):  # If decrypting fails, the comparison below detects the damage.
                 data = self._cipher().decrypt(data, None)
         except FileNotFoundError:
             return None
@@ -80,7 +80,7 @@ class DocumentFolder:
         return None
 
     def _cipher(self) -> AESSIV:
-        """Create the key at the first use. Raises `OSError`."""
+        """Return the cipher for the documents, and create its key file at the first use. Raises `OSError`."""
         path = self._folder.with_suffix(".key")
         with self._key_lock:
             if not path.is_file():
