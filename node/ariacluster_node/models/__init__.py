@@ -1,9 +1,11 @@
-"""Put models and data sets where programs look for them.
+"""Offer the cluster's models and data sets to programs that use Hugging Face, through its cache and as a mirror.
 
-Entry point: `hf_cache_reconciler.py` for the cache of Hugging Face, and `mirror.py` for the mirror.
+Entry point: `hf_cache_reconciler.py` links files into the cache of Hugging Face, and `mirror.py` serves them to programs that
+use a node as their hub.
 
 Invariants:
-- A program runs what it finds under a name, so only the groups that `provenance.py` accepts stand for a repository.
-- A link leads to a pin (`storage/pins.py`), never to a path that a download can write. A pin goes when its file does.
-- In the cache, a node removes only links to its files and its own links, and replaces only refs.
+- A program may run code that it finds under a repository's name. So only the groups that `provenance.py` trusts are offered.
+- A link in the cache leads to a pin (a hidden hard link, `storage/pins.py`), never to a path that a download can write.
+  A pin is deleted when its file is.
+- In the cache, a node removes only its own links and links to its own files. It replaces nothing of the user's but refs.
 """

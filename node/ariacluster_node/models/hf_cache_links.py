@@ -1,9 +1,11 @@
-"""This node's links in the cache of Hugging Face (huggingface.co/docs/hub/local-cache). Blocking; raises `OSError`.
+"""Make and remove this node's symbolic links in the cache of Hugging Face (huggingface.co/docs/hub/local-cache).
 
-A file has two links, as in `hf`: its pointer `snapshots/COMMIT/PATH` leads to `blobs/OID`, and that to its pin in the download
-folder (`storage/pins.py`). Some versions of `hf` delete what they find at the end of all links.
+A file has two links, like those that the `hf` program makes: its pointer `snapshots/COMMIT/PATH` leads to its blob `blobs/OID`,
+and the blob leads to its pin in the download folder (`storage/pins.py`). The pin protects the real file, because some versions
+of `hf` delete what they find at the end of all links.
 
-A link is recorded in a ledger before it is made, and forgotten after it is removed. All else in the cache is the user's.
+A link is recorded in a ledger (SQLite) before it is made, and forgotten after it is removed. Everything else in the cache is
+the user's. The functions here block, and raise `OSError`.
 """
 
 import errno
@@ -34,33 +36,37 @@ CREATE INDEX IF NOT EXISTS by_blob ON links (blob, pointer);
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """The place of a group in the cache."""
+    """The folder `snapshots/COMMIT` in the cache into which a group's files are linked."""
 
     group: Task
-    """As it was when it was linked. The links outlast a group that is removed without its files."""
+    """The group as it was when it was linked. It is stored because the links stay if it is removed without its files."""
     repository: str
     """The full path of the folder `models--ORG--NAME`."""
     commit: str
     ref: str
-    """The branch or tag that the hub has resolved to the commit; empty if the link names the commit itself."""
+    """The branch or tag that the hub has resolved to the commit; empty if the group's URL names the commit itself."""
     is_part: bool = False
-    """The link names a path, or its patterns include only some files."""
+    """Whether the group has only some files of the repository, because its URL names a path or it has include patterns."""
 
     @property
     def rank(self) -> tuple[bool, bool, bool, int]:
-        """A ref goes to the broadest selection, and then to the latest, because a model doesn't load from a part."""
+        """A sort key for the snapshots that compete for a ref; the highest gets it.
+
+        The broadest selection of files wins, because a model doesn't load from a part. Among equals, the latest wins.
+        """
         spec = self.group.spec.group
         assert spec is not None
-        # Only a link without a path has a tree.
+        # `spec.tree` is only set if the URL names the whole repository.
         return not self.is_part, bool(spec.tree), not spec.exclude, spec.listing.listed_at
 
     @property
     def folder(self) -> Path:
+        """The full path of the snapshot's folder."""
         return Path(self.repository, "snapshots", self.commit)
 
 
 class Link(NamedTuple):
-    """The two links of one file. All paths are absolute."""
+    """The two symbolic links of one file in the cache: `pointer` leads to `blob`, and that to `pin`. All paths are absolute."""
 
     task: str
     number: int
@@ -71,11 +77,11 @@ class Link(NamedTuple):
     blob: str
     pin: str
     borrows_blob: bool = False
-    """The blob was there already, so only the pointer is this node's."""
+    """Whether the blob existed before, so that only the pointer belongs to this node."""
 
 
 class CacheLinks:
-    """Makes and removes links, and keeps their ledger in the file `ledger`."""
+    """Makes and removes this node's links in the cache, and records them in the SQLite file `ledger`."""
 
     def __init__(self, ledger: Path, pins: Pins) -> None:
         self._pins = pins
@@ -83,7 +89,7 @@ class CacheLinks:
         self._lock = threading.RLock()
         self._connection: sqlite3.Connection | None = None
         self._removed: defaultdict[str, list[Link]] = defaultdict(list)
-        """By group: the links that `tidy` has yet to clean up after."""
+        """The links that were removed since the last `tidy`, by group id."""
 
     def snapshots(self) -> dict[str, Snapshot]:
         """Return the snapshots by the id of their group."""
@@ -95,7 +101,7 @@ class CacheLinks:
         return {task_id: msgspec.msgpack.decode(data, type=Snapshot) for task_id, data in rows}
 
     def add(self, snapshot: Snapshot, links: Sequence[tuple[Link, ManifestFile]]) -> None:
-        """Link the files that are still as they were found intact. Also raises `NoHardLinks`."""
+        """Record the snapshot, and link those of its files that still have their fingerprints. May raise `NoHardLinks`."""
         with self._ledger() as ledger:
             row = snapshot.group.id, snapshot.repository, msgspec.msgpack.encode(snapshot)
             ledger.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", row)
@@ -109,7 +115,7 @@ class CacheLinks:
                     _make_link(link.pointer, _first_hop(link))
 
     def remove(self, task_id: str, numbers: range, stays: Callable[[Link], bool]) -> int:
-        """Remove the links of these files of a group, except those that `stays` accepts. Return how many of those work."""
+        """Remove a group's links for these file numbers, unless `stays` accepts them. Return how many remaining links work."""
         working = 0
         with self._ledger():
             for link in self._select("task = ? AND number BETWEEN ? AND ?", task_id, numbers.start, numbers.stop - 1):
@@ -125,9 +131,10 @@ class CacheLinks:
             return ledger.execute("SELECT max(number) FROM links WHERE task = ?", [task_id]).fetchone()[0] or 0
 
     def tidy(self, task_id: str) -> bool:
-        """Clean up after the removed links of a group. Return whether it has any left; if not, it is forgotten.
+        """Remove what a group's removed links have left dangling. Return whether it has links left; if not, forget it.
 
-        `hf cache` ignores a repository with a dangling pointer or ref. `hf` may have made such pointers to this node's blobs.
+        `hf cache` ignores a whole repository if it has a dangling pointer or ref, and `hf` may have made its own pointers
+        to this node's blobs.
         """
         with self._ledger() as ledger:
             removed = self._removed[task_id]
@@ -145,7 +152,7 @@ class CacheLinks:
             return False
 
     def write_refs(self, repository: str) -> None:
-        """Point each ref of a repository to the best of this node's snapshots, unless `hf` has a better one."""
+        """Point each branch or tag of a repository to this node's best snapshot for it, unless `hf` has a better one."""
         with self._ledger() as ledger:
             rows = ledger.execute("SELECT data FROM snapshots WHERE repository = ?", [repository]).fetchall()
             snapshots = (msgspec.msgpack.decode(data, type=Snapshot) for (data,) in rows)
@@ -158,6 +165,7 @@ class CacheLinks:
                 self._write_ref(ledger, snapshot)
 
     def close(self) -> None:
+        """Close the ledger. The next call opens it again."""
         with self._lock:
             if self._connection is not None:
                 self._connection.close()
@@ -165,7 +173,7 @@ class CacheLinks:
 
     @contextmanager
     def _ledger(self) -> Iterator[sqlite3.Connection]:
-        """Hold the lock, and commit the changes of the block, even if it fails halfway."""
+        """Yield the connection to the ledger under the lock, and commit afterwards, even if the block fails halfway."""
         with self._lock:
             try:
                 if self._connection is None:
@@ -193,28 +201,31 @@ class CacheLinks:
         return os.path.exists(link.blob)
 
     def _unlink(self, link: Link) -> None:
-        """Remove the links of a file, as far as no other file needs them, and `hf` has not made them its own."""
+        """Remove a file's pin, pointer and blob, unless another file needs them or `hf` has replaced them with its own."""
         assert self._connection is not None
         others = "blob = ? AND NOT (task = ? AND pointer = ?)"
         key = link.blob, link.task, link.pointer
         if not self._select(f"{others} AND pin = ? LIMIT 1", *key, link.pin):
-            self._pins.remove(Path(link.pin))  # This comes first, so that a faulty cache keeps no space.
-        heirs = self._select(f"{others} LIMIT 1", *key)
+            self._pins.remove(Path(link.pin))  # The pin goes first, so that an error in the cache keeps no disk space.
+        same_blob = self._select(f"{others} LIMIT 1", *key)
         target = _target_of(link.blob)
         has_own_blob = target == link.pin or bool(self._select("blob = ? AND pin = ? LIMIT 1", link.blob, target))
         is_own_pointer = link.borrows_blob or has_own_blob or not os.path.lexists(link.blob)
         is_shared_pointer = self._select(f"{others} AND pointer = ?", *key, link.pointer)
         if is_own_pointer and not is_shared_pointer and _target_of(link.pointer) == _first_hop(link):
             os.unlink(link.pointer)
-        if target == link.pin and heirs:
-            _replace(Path(link.blob), lambda temporary: temporary.symlink_to(heirs[0].pin))
+        if target == link.pin and same_blob:
+            _replace(Path(link.blob), lambda temporary: temporary.symlink_to(same_blob[0].pin))
         elif target == link.pin:
             os.unlink(link.blob)
         self._connection.execute("DELETE FROM links WHERE task = ? AND pointer = ?", (link.task, link.pointer))
         self._removed[link.task].append(link)
 
     def _write_ref(self, ledger: sqlite3.Connection, snapshot: Snapshot) -> None:
-        """The time of a ref says when it was resolved, also if `hf` has written it."""
+        """Point the snapshot's ref to its commit, unless `hf` has written it later or has more files for its own commit.
+
+        The modification time of a ref file says when the ref was resolved, whoever has written it.
+        """
         assert snapshot.group.listing is not None
         path = Path(snapshot.repository, "refs", snapshot.ref)
         resolved_ns = snapshot.group.listing.listed_at * 1_000_000
@@ -230,7 +241,7 @@ class CacheLinks:
         _set_ref(path, snapshot.commit, resolved_ns)
 
     def _restore_refs(self, repository: Path) -> None:
-        """Put this node's refs back as `hf` had them, if their snapshot is gone."""
+        """Undo this node's changes to refs whose snapshot is gone: restore the commit that `hf` had, or delete the ref."""
         snapshots, refs = repository / "snapshots", repository / "refs"
         with self._ledger() as ledger:
             rows = ledger.execute("SELECT * FROM refs WHERE instr(path, ?) = 1", [f"{refs}/"]).fetchall()
@@ -248,13 +259,14 @@ class CacheLinks:
 
 
 def _lacks_files_of(snapshot: Snapshot, commit: str) -> bool:
-    """Return whether the snapshot is only a part, and that of another commit has further files."""
+    """Return whether the snapshot has only a part of its repository, and lacks files that the snapshot of `commit` has."""
     other = snapshot.folder.parent / commit
     paths = other.rglob("*") if snapshot.is_part and commit.isalnum() else ()
     return any(not (snapshot.folder / path.relative_to(other)).exists() for path in paths)
 
 
 def _first_hop(link: Link) -> str:
+    """Return the target of the link's pointer: the path of its blob, relative to the pointer."""
     return os.path.relpath(link.blob, os.path.dirname(link.pointer))
 
 
@@ -264,7 +276,7 @@ def _target_of(path: str | Path) -> str:
 
 
 def _make_link(path: str, target: str) -> None:
-    """Make a symbolic link, unless something that works has its name."""
+    """Make a symbolic link at `path`, unless a file or a working link is there. A dangling link is replaced."""
     if not os.path.exists(path):
         if os.path.islink(path):
             os.unlink(path)
@@ -274,7 +286,7 @@ def _make_link(path: str, target: str) -> None:
 
 
 def _replace(path: Path, create: Callable[[Path], object]) -> None:
-    """Replace a file in one step, because a program may be reading it."""
+    """Replace a file atomically, because a program may be reading it. `create` makes the new one at a temporary path."""
     temporary = path.with_name(f".{os.getpid()}.ariacluster")
     try:
         create(temporary)
@@ -294,7 +306,7 @@ def _set_ref(path: Path, commit: str, resolved_ns: int) -> None:
 
 
 def _remove_dangling(snapshots: Path, removed: list[Link]) -> None:
-    """Remove the remaining pointers to the blobs that are gone with these links, and the folders that are empty then."""
+    """Remove other pointers to the blobs that were deleted with the `removed` links, and the folders that become empty."""
     blobs = {link.blob for link in removed if not os.path.lexists(link.blob)}
     dangling = [path for path in snapshots.rglob("*") if os.path.normpath(path.parent / _target_of(path)) in blobs]
     for path in dangling:
@@ -310,7 +322,10 @@ def _remove_empty_parents(path: Path, below: Path) -> None:
 
 
 def _remove_if_unused(repository: Path) -> None:
-    """Remove a repository that has nothing but empty folders. `hf` needs `snapshots` beside any file of its own."""
+    """Remove a repository's folder if it has nothing but empty folders.
+
+    If it has any other file, the empty folders stay, because `hf` then needs `snapshots` to exist.
+    """
     folders = [repository / name for name in ("blobs", "refs", "snapshots") if (repository / name).is_dir()]
     with suppress(OSError):
         if len(os.listdir(repository)) == len(folders):

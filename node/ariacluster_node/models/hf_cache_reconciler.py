@@ -1,6 +1,6 @@
 """Make the links in the cache of Hugging Face match the models that this node keeps.
 
-Level-triggered: a group is compared with its manifest anew whenever it changes, and every few seconds.
+The work is level-triggered: a group's links are compared with its manifest whenever the group changes, and every few seconds.
 """
 
 import asyncio
@@ -42,12 +42,13 @@ log = structlog.get_logger()
 T = TypeVar("T")
 
 AUDIT_INTERVAL_S = 4.0
-"""Seconds between two rounds over the models. A round notices edited files, deleted links, and a cache that works again."""
+"""Seconds between two routine checks of all models, which notice edited files, deleted links, and a cache that works again."""
 
 START_INTERVAL_S = 0.25
-"""The same until the node has its tasks."""
+"""Seconds between two routine checks after the start, until the node knows its tasks."""
 
 IDLE_INTERVAL_S = 300.0
+"""Seconds after which the loop for changed groups runs even if nothing has woken it."""
 
 _OID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 
@@ -57,13 +58,19 @@ class _CacheFailed(Unavailable):
 
 
 class _Status(NamedTuple):
+    """A summary of a group's files and links. While it stays the same, the group need not be linked again."""
+
     spec: GroupSpec | None
     intact_files: int
     working_links: int
 
 
 class HfCacheReconciler:
-    """Also runs while `hf_cache` is off, to remove the links of earlier runs. `default_hub`: the node's `HF_ENDPOINT`."""
+    """The service that links the models in this node's download folder into the cache of Hugging Face.
+
+    It also runs while the setting `hf_cache` is off, to remove the links of earlier runs. `default_hub` is the node's
+    `HF_ENDPOINT`.
+    """
 
     def __init__(
         self, settings: Settings, replica: Replica, files: StoredFiles, listings: Listings, default_hub: str
@@ -77,12 +84,13 @@ class HfCacheReconciler:
         self._links = CacheLinks(settings.data_folder / "hf-cache.sqlite", files.pins)
         self._snapshots: dict[str, Snapshot] = {}
         self._linked: dict[str, _Status] = {}
-        """By group: the status right after it was linked. It is not linked again until that changes."""
+        """The status of each group right after it was linked, by id. A group is not linked again until its status changes."""
         self._lacking: set[str] = set()
-        """The groups whose links somebody has just deleted."""
+        """The ids of the groups whose links were found deleted in the last check, and are restored in the next."""
         self._trust: object = None
+        """The last seen values of the state that decide which groups are trusted. If they change, all groups are checked."""
         self._problems: dict[str, str] = {}
-        """By group; that of the whole cache has an empty key."""
+        """Error messages by group id. The error of the cache as a whole has an empty key."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._changed: set[str] = set()
         self._wake = WakeEvent()
@@ -102,7 +110,10 @@ class HfCacheReconciler:
             await self._on_disk(self._links.close)
 
     async def before_report(self, group: Task, is_whole: bool) -> None:
-        """Update a group's links before the cluster hears of its files, so that a program finds it once it is completed."""
+        """Update a group's links before this node reports its files, so that programs find the model once it is completed.
+
+        `is_whole` says that this folder has all files of the group.
+        """
         current = self._replica.state.tasks.get(group.id)
         if self._cache and current and _is_from_hub(current):
             await self._update(group.id, is_whole and current.listing == group.listing)
@@ -113,7 +124,8 @@ class HfCacheReconciler:
         if trust != self._trust or applied is None or applied.members_changed:
             self._trust = trust
             self._changed |= self._snapshots.keys()
-        for before, after in applied.changes if applied else ():
+        changes = applied.changes if applied else ()
+        for before, after in changes:
             if before is None or not _is_from_hub(before):
                 continue
             if after is None or (after.spec, after.copies) != (before.spec, before.copies):
@@ -128,7 +140,8 @@ class HfCacheReconciler:
                 await self._update(self._changed.pop())
 
     async def _audit(self) -> None:
-        with suppress(_CacheFailed):  # Without the ledger, the links are made anew.
+        """Check the links of all models again and again, for as long as the cache is on or any link or pin is left."""
+        with suppress(_CacheFailed):  # If the ledger can't be read, all links are made again.
             self._snapshots = await self._on_disk(self._links.snapshots) | self._snapshots
         is_first_round = True
         while await self._discard_stray_pins() or self._cache or self._snapshots:
@@ -154,6 +167,7 @@ class HfCacheReconciler:
         return bool(stray)
 
     def _audited(self) -> dict[str, Task]:
+        """Return the groups to check by id: those that have links, and those from the hub that have a copy in this folder."""
         state = self._replica.state
         groups = (state.tasks[task_id] for task_id in state.groups)
         kept = {group.id: group for group in groups if _is_from_hub(group) and group.copy_in(self._files.folder)}
@@ -169,7 +183,10 @@ class HfCacheReconciler:
             self._problems.pop("", None)
 
     async def _update(self, task_id: str, is_whole: bool = False) -> None:
-        """Never raises: the next round tries again, and the download must not fail for its links."""
+        """Make one group's links match its files, and record any error instead of raising it.
+
+        A download must not fail because of its links, and the next routine check tries again.
+        """
         if not self._replica.has_own_tasks:
             return
         try:
@@ -185,6 +202,7 @@ class HfCacheReconciler:
             self._problems.pop(task_id, None)
 
     async def _reconcile(self, task_id: str, is_whole: bool) -> None:
+        """Link a group that this folder keeps completely, and remove the links of files that are changed, gone or untrusted."""
         old, listed = self._snapshots.get(task_id), self._replica.state.tasks.get(task_id)
         group = listed or (old.group if old else None)
         repository = self._repository_of(group) if group else None
@@ -195,7 +213,8 @@ class HfCacheReconciler:
         if old and Path(old.repository).parent != self._cache:
             await self._remove(task_id)
         copy = group.copy_in(self._files.folder)
-        if is_whole or (listed and group.result and copy and copy.state is CopyState.STORED and not copy.surplus):
+        is_kept_here = listed and group.result and copy and copy.state is CopyState.STORED and not copy.surplus
+        if is_whole or is_kept_here:
             status = await self._remove_faulty(group)
             if is_whole or self._needs_links(task_id, status):
                 self._linked[task_id] = status._replace(working_links=await self._link(group, repository))
@@ -205,7 +224,11 @@ class HfCacheReconciler:
             await self._on_disk(self._links.write_refs, snapshot.repository)
 
     def _needs_links(self, task_id: str, status: _Status) -> bool:
-        """Deleted links come back only in the second round, so that `hf cache rm` can finish."""
+        """Return whether the group must be linked again, because its status has changed since it was last linked.
+
+        Links that somebody has deleted are restored only in the second check that misses them, so that `hf cache rm` can
+        finish.
+        """
         linked = self._linked.get(task_id)
         lacks_links = linked is not None and linked.spec == status.spec and status.working_links < linked.working_links
         if lacks_links and task_id not in self._lacking:
@@ -215,7 +238,7 @@ class HfCacheReconciler:
         return status != linked
 
     def _repository_of(self, group: Task) -> HubFolder | None:
-        """Return what the group stands for, if this node may have links to its files."""
+        """Return the group's repository if this node may link its files: the cache is on, and the group is here and trusted."""
         copy = group.copy_in(self._files.folder)
         is_deleted = self._replica.state.removed_ids.get(group.id)
         if self._cache is None or copy is None or is_deleted:
@@ -235,6 +258,7 @@ class HfCacheReconciler:
         return _Status(group.spec.group, intact_files, working_links)
 
     def _leads_to(self, files: dict[int, ManifestFile], link: Link) -> bool:
+        """Return whether the link's pin is still the current version of one of these intact files."""
         file = files.get(link.number)
         if file is None or file.changed_at != link.changed_at:
             return False
@@ -243,14 +267,20 @@ class HfCacheReconciler:
         return False
 
     async def _intact_files(self, task_id: str, numbers: range) -> dict[int, ManifestFile]:
-        """Raises `Unavailable` if their disk is away. Their links stay then."""
+        """Return the rows of a group's intact files among these numbers.
+
+        Raises `Unavailable` if their disk is not mounted, so that their links are not removed.
+        """
         files, faults, _ = await self._files.check(task_id, numbers=numbers)
         if away := next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None):
             raise away
         return {number: file for number, file in files.items() if number not in faults and not file.is_doubted}
 
     async def _link(self, group: Task, repository: HubFolder) -> int:
-        """Link the intact files, and return their number. The links of a former commit go once the ref has left it."""
+        """Link the group's intact files into the snapshot of its commit, and return their number.
+
+        Links to an earlier commit are removed last, after the ref has moved to the new one.
+        """
         spec = group.spec.group
         assert spec is not None
         assert self._cache is not None
@@ -279,9 +309,8 @@ class HfCacheReconciler:
                         pins_by_dir[dir] = await self._on_disk(self._files.pins.prepare, group.id, dir)
                     paths = f"{snapshot.folder}/{path}", f"{folder}/blobs/{oid}", f"{pins_by_dir[dir]}/{number}-{oid}"
                     links.append((Link(group.id, number, file.changed_at, str(folder), *paths), file))
-                    if not (
-                        file.is_hashed or file.checksum
-                    ):  # Nothing else could vouch for it if its fingerprint is lost.
+                    if not (file.is_hashed or file.checksum):
+                        # Pinning may invalidate the fingerprint, and then only digests can show that the file is intact.
                         await self._files.digests(group.id, number, file.size // BLOCK_BYTES)
             await self._on_disk(self._links.add, snapshot, links)
             count += len(links)
@@ -321,13 +350,13 @@ def _is_from_hub(task: Task) -> bool:
 
 
 def _ref_of(revision: str, commit: str) -> str:
-    """Return the revision of a link if it is a branch or tag, and not the commit or its abbreviation."""
+    """Return `revision` if it is a branch or tag. Empty if it is the commit's id, even abbreviated, or unsafe as a path."""
     is_commit = len(revision) >= 4 and commit.startswith(revision.lower())
     return "" if is_commit or not _is_safe(revision) else revision
 
 
 def _path_of(entry: Entry, repository: HubFolder) -> str:
-    """Return the path of a file in its repository; empty if it is not from there."""
+    """Return the path of an entry's file in the repository; empty if its URL leads elsewhere or the path is unsafe."""
     try:
         file = parse_address(entry.url, repository.hub)
     except InvalidInput:

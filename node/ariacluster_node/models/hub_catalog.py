@@ -1,4 +1,4 @@
-"""Find the commit and the files that a name stands for: at the hub, or in the cluster if the hub doesn't tell."""
+"""Find the commit and the files of a repository's revision: ask the hub, or use the cluster's groups if it doesn't answer."""
 
 import asyncio
 import contextvars
@@ -20,21 +20,26 @@ from ariacluster_node.state.retry import details_of
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 
 MAX_FILES = 100_000
-"""The files of one commit, and of all commits that stay in memory. Each takes 600 bytes. Few repositories have more."""
+"""The most files in one commit, and in all cached commits together. Each takes 600 bytes; few repositories have more."""
 
 MAX_LOOKUPS = 64
-"""Names that the node looks up at the hub at a time."""
+"""The most lookups that the node runs at the hub at a time."""
 
-HUB_WAIT_S, ABSENT_HUB_WAIT_S = 3.0, 0.25
-"""The time for the hub's answer if the cluster has one of its own. A program asks for many files in a row, so the second
-one applies once the hub has failed to answer."""
+HUB_WAIT_S = 3.0
+"""Seconds to wait for the hub before the node answers with a commit that the cluster has."""
+
+ABSENT_HUB_WAIT_S = 0.25
+"""Replaces `HUB_WAIT_S` once the hub has failed to answer, because a program asks for many files in a row."""
 
 _OPTIONS = {"connect-timeout": "8", "timeout": "8"}
-"""Clients wait 10 s, and should get the reason before that."""
+"""The timeouts (seconds) of requests to the hub. Clients give up after 10 s, and should get the error before that."""
 
 
 class HubCatalog:
-    """`localhost_links`: None if links to this machine need no permission. The methods raise `ListingFailed`."""
+    """Resolves a repository's branch, tag or commit id to its list of files, and caches the results.
+
+    `localhost_links` is None if links to this machine need no permission. The methods raise `ListingFailed`.
+    """
 
     def __init__(
         self, hub_choice: HubChoice, lister: Lister, known: KnownModels, localhost_links: LocalhostLinks | None
@@ -44,9 +49,9 @@ class HubCatalog:
         self._known = known
         self._localhost_links = localhost_links
         self._commits: dict[HubFolder, Commit] = {}
-        """By their `repository`; the oldest comes first."""
+        """The cached commits by their `repository`, the oldest first."""
         self._refs: dict[HubFolder, str] = {}
-        """See `ref_of`."""
+        """The branch or tag that has last led to each cached commit."""
         self._lookups: dict[tuple[str, HubFolder], asyncio.Task[Commit]] = {}
         self._is_hub_absent = False
 
@@ -56,7 +61,10 @@ class HubCatalog:
         return self._hub_choice.address()
 
     async def run(self) -> None:
-        """End the lookups when cancelled. They outlive their requests, because a client that gives up soon asks again."""
+        """Wait until cancelled, and then cancel the running lookups.
+
+        A lookup outlives the request that has started it, because a client that gives up soon asks again.
+        """
         try:
             await asyncio.Event().wait()
         finally:
@@ -64,9 +72,10 @@ class HubCatalog:
                 lookup.cancel()
 
     async def commit_of(self, name: HubFolder, *, needs_file: bool = False) -> Commit:
-        """Return the commit that the revision of `name` stands for now, or else the last one that the cluster has.
+        """Return the commit that the revision of `name` stands for at the hub, or the cluster's best one if the hub fails.
 
-        `needs_file`: the caller only wants the file at the path of `name`, so the commit needn't be whole.
+        With `needs_file`, the caller only wants the file at the path of `name`, so the commit's list of files may be
+        incomplete.
         """
         repository = name._replace(path="")
         if commit := self._commits.get(repository):
@@ -84,7 +93,10 @@ class HubCatalog:
         return await asyncio.shield(lookup)
 
     async def _commit_for_file(self, commits: list[Commit], latest: Commit | None, path: str) -> Commit | None:
-        """Return the first commit whose file a group has, or the `latest` whole one if that has no such file."""
+        """Choose the commit for serving the file at `path` without the hub: the first of `commits` whose file a group lists.
+
+        The search stops at `latest`, the best completely known commit, if the repository has no such file there.
+        """
         for commit in commits:
             file = commit.files.get(path)
             # Clients never ask for the bytes of an empty file, so no download of the mirror has one.
@@ -95,7 +107,10 @@ class HubCatalog:
         return None
 
     async def check_access(self, commit: Commit, file: Entry) -> None:
-        """Raise the hub's refusal if the repository is gated. Anybody may list such a one."""
+        """Raise the hub's refusal if the repository is gated and the node may not download this file.
+
+        A successful listing proves nothing, because anybody may list a gated repository.
+        """
         if commit.info and commit.info.get("gated"):
             try:
                 await self._request(file.url, "HEAD")
@@ -104,23 +119,26 @@ class HubCatalog:
                     raise
 
     def ref_of(self, commit: Commit) -> str:
-        """Return the branch or tag that has last led to this commit; empty if none has. Clients ask for the files by commit."""
+        """Return the branch or tag that has last led to this commit; empty if none has.
+
+        Clients resolve a branch once and then ask for the files by commit, so their requests don't name it.
+        """
         return self._refs.get(commit.repository, "")
 
     async def _local_servers(self, spec: TaskSpec) -> tuple[str, ...]:
-        """Return the hub if it runs on this machine. An owner has chosen it, so the node may ask it."""
+        """Return the hub's server if it runs on this machine. Requests to it are allowed, because an owner has chosen it."""
         return await self._localhost_links.own_servers(spec) if self._localhost_links else ()
 
     def _shared(
         self, step: str, repository: HubFolder, look_up: Callable[[HubFolder], Coroutine[Any, Any, Commit]]
     ) -> asyncio.Task[Commit]:
-        """Return the lookup that is under way, or start one."""
+        """Return the running lookup for this step and repository, or start one, so that concurrent requests share it."""
         key = step, repository
 
         def forget(lookup: asyncio.Task[Commit]) -> None:
             del self._lookups[key]
             with suppress(asyncio.CancelledError):
-                lookup.exception()  # All its requests may have ended, and asyncio would log the error.
+                lookup.exception()  # If no request waits any more, asyncio would log the error as unretrieved.
 
         if key not in self._lookups:
             if len(self._lookups) >= MAX_LOOKUPS:
@@ -130,6 +148,7 @@ class HubCatalog:
         return self._lookups[key]
 
     async def _resolve(self, repository: HubFolder) -> Commit:
+        """Ask the hub for the commit of a revision, list its files unless they are cached, and cache the result."""
         body = await self._request(repository.api_link("revision"))
         self._is_hub_absent = False
         pinned = repository._replace(revision=commit_in(body))

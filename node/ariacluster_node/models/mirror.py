@@ -1,7 +1,7 @@
 """Read a file of the hub from the cluster, and have it downloaded first if no node has it.
 
-Clients check only the size of a file, and give up after 10 s without a byte. So the last bytes that have arrived are held
-back. They go out once the file's checksum has passed, and one by one while nothing else arrives.
+Clients check only the size of a file, so the last bytes that have arrived are held back until its checksum has passed.
+Clients also give up after 10 s without a byte, so the held bytes are sent one by one while nothing else arrives.
 """
 
 import asyncio
@@ -21,29 +21,30 @@ from ariacluster_node.models.known_models import Commit, KnownModels, Place
 from ariacluster_node.models.mirror_downloads import MirrorDownloads, UntrustedHub
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import FileRow, ManifestFile
+from ariacluster_node.storage.interface import NO_FILE, FileRow
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import race
 
 FIRST_WAIT_S = 6.0
-"""The longest wait before the headers, so that the client still hears why a download doesn't start."""
+"""Maximum seconds until the response begins. Clients wait 10 s, and should hear before that why a download doesn't start."""
 
 OBSTACLE_WAIT_S = 60.0
-"""After the first bytes, a download may be held up for this long, because the client would lose them."""
+"""Seconds for which a response that has begun waits for a blocked download. An error would cost the client its bytes."""
 
-HELD_BYTES, KEEP_ALIVE_S = 4096, 3.0
-"""These keep a client waiting for three hours."""
+HELD_BYTES = 4096
+"""A response holds back at least this many of its last bytes. At one per `KEEP_ALIVE_S`, they last for three hours."""
+
+KEEP_ALIVE_S = 3.0
+"""While nothing arrives, one held byte is sent after this many seconds, so that the client doesn't time out."""
 
 MIN_POLL_S, MAX_POLL_S = 0.02, 0.5
-"""The time between two searches for a file grows from the first value to the second."""
+"""The seconds between two searches for a node with the file grow from the first value to the second."""
 
 PROBE_TIMEOUT_S = 3.0
-"""The time until the next node is asked. One that has lost its power doesn't refuse a request."""
+"""Seconds to wait for a node to say whether it has a file. One that has lost its power doesn't refuse the request."""
 
 Write = Callable[[bytes], Awaitable[None]]
-"""Sends bytes in the order of its calls, and the headers before the first. The bytes may be empty."""
-
-_NO_ROW = FileRow(ManifestFile(name="", size=0, modified=0))
+"""Sends bytes of the response to the client, and the headers before the first ones. Empty bytes send only the headers."""
 
 
 class WrongContent(Unavailable):
@@ -51,7 +52,7 @@ class WrongContent(Unavailable):
 
 
 class Request(NamedTuple):
-    """The bytes that a client wants."""
+    """A client's request for the byte range `span` of one file of a commit."""
 
     commit: Commit
     file: Entry
@@ -59,14 +60,14 @@ class Request(NamedTuple):
     ref: str
     """The branch or tag that has led to the commit; empty if unknown."""
     is_saved: bool
-    """The client saves the file, so its end must wait for the checksum. Other clients only look at a part."""
+    """Whether the client saves the file, so that its end must wait for the checksum. Other clients only look at a part."""
     may_download: bool
-    """If false, the client gets the file only if the cluster has it or is getting it anyway."""
+    """Whether the request may start a download. If not, it only gets a file that the cluster has or is getting anyway."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Mirror:
-    """`refresh_reports` gets the reports of the other nodes if this node's are outdated."""
+    """Serves files of Hugging Face from the cluster's groups, and starts their download if necessary."""
 
     replica: Replica
     node_status: NodeStatuses
@@ -75,11 +76,13 @@ class Mirror:
     downloads: MirrorDownloads
     clock: Clock
     refresh_reports: Callable[[], Awaitable[None]]
+    """Fetches the status reports of the other nodes, if those that this node has are outdated."""
 
     async def send(self, request: Request, write: Write) -> None:
-        """Pass the bytes to `write`. Its first call comes with the first ones, or after `FIRST_WAIT_S` if they are coming.
+        """Pass the requested bytes to `write`, while they are read from a node or downloaded.
 
-        Raises `NotEnoughSpace`, `Forbidden` and `Unavailable`, the last also after some bytes.
+        `write` is first called with the first bytes, or after `FIRST_WAIT_S` if a download is under way. Raises
+        `NotEnoughSpace`, `Forbidden` and `Unavailable`; the last may come after some bytes were sent.
         """
         await self.downloads.record_ref(request.commit, request.ref)
         output = _Output(write)
@@ -105,11 +108,11 @@ class _Output:
         self._write = write
         self._held = b""
         self._is_idle = True
-        """No block has come since the last `keep_alive`."""
+        """Whether no block has arrived since the last `keep_alive`."""
 
     async def add(self, block: bytes) -> None:
         self.has_begun, self._is_idle = True, False
-        if len(block) >= HELD_BYTES:  # It is held as a whole, because cutting it would copy it.
+        if len(block) >= HELD_BYTES:  # Hold a large block as a whole, because cutting it would copy it.
             due, self._held = self._held, block
         else:
             pending = self._held + block
@@ -117,7 +120,7 @@ class _Output:
         await self._write(due)
 
     async def keep_alive(self) -> None:
-        """Write one byte if none has come for a while, but never the last one."""
+        """Send one of the held bytes if no block has arrived since the last call. The last byte is never sent this way."""
         was_idle, self._is_idle = self._is_idle, True
         if was_idle:
             count = 1 if len(self._held) > 1 else 0
@@ -129,7 +132,10 @@ class _Output:
 
 
 class _Reading:
-    """One request. It goes on from any node that has the file or is downloading it, wherever the last one has stopped."""
+    """Reads the bytes for one request from any node that has the file or is downloading it.
+
+    If a node fails, the next one continues at the same offset.
+    """
 
     def __init__(self, mirror: Mirror, request: Request, output: _Output) -> None:
         self.obstacle = ""
@@ -139,21 +145,23 @@ class _Reading:
         self._offset = request.span.start
         self._output = output
         self._is_intact = False
-        """A node has shown that it has the whole file."""
+        """Whether the node that was last read from has the finished, checked file."""
         self._awaited_id = ""
-        """The mirror's download that was getting the file during this request, if any."""
-        self._has_failed = False
-        """A node has reported during this request that the file has failed, or is damaged."""
+        """The id of the mirror's group whose download this request has waited for; empty if it has not waited."""
+        self._has_seen_problem = False
+        """Whether a node has reported during this request that the file's download has failed, or that its copy is damaged."""
         self._hash = None
         if request.file.checksum and len(request.span) == request.file.size:
             self._hash, self._digest = start_hash(request.file.checksum, len(request.span))
 
     async def run(self) -> None:
-        """Return once all bytes are in the output, and are known to be right."""
+        """Read all requested bytes into the output. Raises `WrongContent` if they may not be those of the file."""
         try:
             await self._read_all()
         except Unavailable as error:
-            if self._has_failed:  # The download may have failed its checksum before this request got to the last byte.
+            if (
+                self._has_seen_problem
+            ):  # The download may have failed its checksum before this request got to the last byte.
                 raise WrongContent(error.message) from None
             raise
         if self._hash and self._hash.hexdigest() != self._digest:
@@ -161,20 +169,22 @@ class _Reading:
 
     @property
     def _is_done(self) -> bool:
+        """Whether all bytes have been read, and either can be verified or need not be."""
         is_checked = self._is_intact or self._hash is not None or not self._request.is_saved
         return self._offset == self._request.span.stop and is_checked
 
     async def _read_all(self) -> None:
+        """Try all groups that list the file until the bytes are complete, and ask for a download if none has new bytes."""
         mirror, loop = self._mirror, asyncio.get_running_loop()
         pause_s, unhindered_at = MIN_POLL_S, loop.time()
         while True:
             places = await mirror.known.places_of(self._request.commit.repository, self._request.file)
             before, problems = self._offset, {}
             for place in places:
-                problems[place.group.id] = await self._read_from(place)
+                problems[place.group.id] = await self._read_from_group(place)
                 if self._is_done:
                     return
-            self._has_failed |= any(problems.values())
+            self._has_seen_problem |= any(problems.values())
             if self._offset == before:
                 self.obstacle = await self._ensure_download(places, problems)
             if not self.obstacle:
@@ -184,31 +194,44 @@ class _Reading:
             await asyncio.sleep(pause_s)
             pause_s = min(1.3 * pause_s, MAX_POLL_S)
 
-    async def _read_from(self, place: Place) -> str:
-        """Read as much as the nodes of a group have. Return a message if the file has failed, or is damaged."""
-        task_files, problem = self._mirror.task_files, ""
+    async def _read_from_group(self, place: Place) -> str:
+        """Read as many bytes as the nodes of one group have of the file.
+
+        Return the first problem that a node reports: a failed download or a damaged file. Empty if there is none.
+        """
         try:
-            nodes = task_files.nodes_to_ask(place.group, forwarded=False)
+            nodes = self._mirror.task_files.nodes_to_ask(place.group, forwarded=False)
         except AriaClusterError:
             return ""
+        problem = ""
         for node in nodes:
             with suppress(AriaClusterError, TimeoutError):
-                async with asyncio.timeout(PROBE_TIMEOUT_S):
-                    rows = await task_files.rows(place.group, range(place.number, place.number + 1), node)
-                row = rows.get(place.number, _NO_ROW)
-                is_current, is_readable = row.file.is_for(place.entry), bool(row.file.path) and not row.fault
-                problem = problem or (row.fault if is_current else row.file.error)
-                # A node that has an older version sends that one, even while it downloads the new one.
-                may_have_bytes = is_current if is_readable else node == place.group.assigned_to
-                if may_have_bytes:
-                    self._is_intact = is_readable
-                    if is_readable and self._offset == self._request.span.start:
-                        self._hash = None  # The node has checked all these bytes, and hashing would slow them down.
-                    if self._offset < self._request.span.stop:
-                        await race(self._copy(place, node), self._until_unreachable(node))
+                row = await self._row_on(node, place)
+                if not problem:
+                    problem = row.fault if row.file.is_for(place.entry) else row.file.error
+                await self._read_from_node(node, place, row)
             if self._is_done:
                 break
         return problem
+
+    async def _row_on(self, node: str, place: Place) -> FileRow:
+        """Ask a node for its manifest row of the file. The row is empty if the node has none."""
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            rows = await self._mirror.task_files.rows(place.group, range(place.number, place.number + 1), node)
+        return rows.get(place.number, FileRow(NO_FILE))
+
+    async def _read_from_node(self, node: str, place: Place, row: FileRow) -> None:
+        """Read from a node if its `row` shows the wanted version of the file, or if it may be downloading the file."""
+        has_intact_file = bool(row.file.path) and not row.fault
+        # A node that has an older version sends that one, even while it downloads the new one.
+        may_have_bytes = row.file.is_for(place.entry) if has_intact_file else node == place.group.assigned_to
+        if not may_have_bytes:
+            return
+        self._is_intact = has_intact_file
+        if has_intact_file and self._offset == self._request.span.start:
+            self._hash = None  # The node has checked all these bytes, and hashing would slow them down.
+        if self._offset < self._request.span.stop:
+            await race(self._copy(place, node), self._until_unreachable(node))
 
     async def _copy(self, place: Place, node: str) -> None:
         source = self._mirror.task_files.read(place.group, place.number, node, self._offset, self._request.span.stop)
@@ -227,7 +250,10 @@ class _Reading:
             await asyncio.sleep(1)
 
     async def _ensure_download(self, places: list[Place], problems: dict[str, str]) -> str:
-        """Ask for the file unless a download of the mirror is getting it. Return the `obstacle`."""
+        """Have the mirror download the file, unless it already does. Return why the download is held up; empty if it is not.
+
+        `problems` has what `_read_from_group` has returned for each of the `places`, by group id.
+        """
         downloads = self._mirror.downloads
         await self._mirror.refresh_reports()
         if place := next((place for place in places if downloads.is_under_way(place.group)), None):
@@ -245,7 +271,7 @@ class _Reading:
         return await _obstacle_of(downloads.add(self._request.commit, self._request.file, self._request.ref))
 
     def _check_awaited(self, problem: str) -> None:
-        """Look at how the awaited download has ended, if there is one. Raise its error if the file has failed."""
+        """Handle the end of the download that this request has waited for: note if a user stopped it, or raise its error."""
         downloads = self._mirror.downloads
         group = self._mirror.replica.state.tasks.get(self._awaited_id)
         if group is None:
@@ -267,7 +293,7 @@ class _Reading:
 
 
 async def _obstacle_of(change: Awaitable[None]) -> str:
-    """Make a change. Return a message if it may succeed later, as after an election."""
+    """Await a change of the mirror's downloads. Return its error message if a later try may succeed, as after an election."""
     try:
         await change
     except (NotEnoughSpace, UntrustedHub):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import count
 from secrets import token_hex
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -44,28 +44,42 @@ from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 
 FOLDER = "hf-mirror"
-"""The mirror's downloads are below this folder of the download folder."""
+"""The subfolder of the download folder that has the mirror's downloads."""
 
 GATHER_S = 0.02
-"""Requests within this time become one change. The threads of a client ask almost at once."""
+"""Requests for files within this many seconds are added to a download together. A client's threads ask almost at once."""
 
 STOPPED_FOR_MS = 30_000
-"""Clients resume by themselves within this time, and must not restart a download that the user has just canceled or removed."""
+"""For this long after a user has canceled or removed a download, the mirror doesn't start it again.
+
+Clients retry by themselves within this time, and would otherwise undo the user's action.
+"""
 
 MAX_REFS = 8
-"""A task must stay small."""
+"""The most branches and tags that a download remembers for its commit, so that the task stays small."""
 
 _OPTIONS = {"split": "1"}
-"""With one connection for each file, its bytes arrive in the order in which the program reads them, and none comes twice."""
+"""The aria2 options of the mirror's downloads.
+
+With one connection for each file, its bytes arrive in the order in which the program reads them, and none is fetched twice.
+"""
 
 
 class UntrustedHub(Unavailable):
     """The mirror would not use the files that it downloads from this hub; see `genuine_repository`."""
 
 
+class _Lacking(NamedTuple):
+    """The numbers of the files that a group's node doesn't have intact."""
+
+    numbers: set[int]
+    faulty: set[int]
+    """Those of `numbers` that the node once had, and that were changed or deleted since."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class MirrorDownloads:
-    """`localhost_links`: None if links to this machine need no permission."""
+    """Creates and extends the groups in which the mirror downloads the files that programs ask for."""
 
     replica: Replica
     local_node: LocalNode
@@ -76,22 +90,24 @@ class MirrorDownloads:
     listings: Listings
     task_files: TaskFiles
     localhost_links: LocalhostLinks | None
+    """None if links to this machine need no permission."""
     clock: Clock
     _waiting: dict[HubFolder, dict[str, Entry]] = field(default_factory=dict)
-    """The files for the next change, by commit and link."""
+    """The requested files that are not in a download yet, by commit and then by URL."""
     _stopped_at: dict[HubFolder, int] = field(default_factory=dict)
-    """See `note_stopped`; in ms since the epoch."""
-    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """When a user has stopped the download of each commit (ms since the epoch). See `note_stopped`."""
+    _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Lets only one request at a time change the downloads."""
 
     async def add(self, commit: Commit, file: Entry, ref: str) -> None:
-        """Ask for a file. `ref`: the branch or tag that has led to the commit, if any.
+        """Add a file to the download of its commit, or start one. `ref` is the branch or tag that led to the commit, if any.
 
-        The file may become part of another request's change, which may fail, so the caller must check the outcome.
-        Raises `NotEnoughSpace`, `Unavailable`, and `Conflict` if another node was faster.
+        A concurrent request may add the file along with its own, and may fail, so the caller must check the outcome. Raises
+        `NotEnoughSpace`, `Unavailable`, and `Conflict` if another node has changed the download first.
         """
         self._waiting.setdefault(commit.repository, {})[file.url] = file
         await asyncio.sleep(GATHER_S)
-        async with self._turn:
+        async with self._changing:
             if file.url not in self._waiting.get(commit.repository, {}):
                 return
             files = self._waiting.pop(commit.repository)
@@ -101,7 +117,10 @@ class MirrorDownloads:
                 await _as_node(self._change(commit, {file.url: file}, ref))
 
     async def record_ref(self, commit: Commit, ref: str) -> None:
-        """Note in the commit's download that a branch or tag leads to it, for a time without the internet. May do nothing."""
+        """Store in the commit's downloads that this branch or tag leads to it, so that the name also works offline.
+
+        Errors are ignored, and nothing happens without a leader.
+        """
         for known in self._groups_of(commit):
             if ref and (group := known.spec.group) and ref not in group.refs and self.replica.has_leader:
                 spec = replace(known.spec, group=replace(group, refs=(ref, *group.refs)[:MAX_REFS]))
@@ -124,18 +143,22 @@ class MirrorDownloads:
         self._stopped_at[commit.repository] = self.clock.now()
 
     def was_stopped(self, commit: Commit) -> bool:
+        """Return whether `note_stopped` was called for the commit within the last `STOPPED_FOR_MS`."""
         return self.clock.now() < self._stopped_at.get(commit.repository, 0) + STOPPED_FOR_MS
 
     def is_under_way(self, group: Task) -> bool:
-        """Return whether this is a download of the mirror that is worth waiting for.
+        """Return whether the group is an unfinished download of the mirror that a request should wait for.
 
-        A node that is silent may only be restarting, so it counts until the leader takes the download from it.
+        A node that doesn't answer may only be restarting, so its download counts until the leader takes it away.
         """
         is_running = group.is_mirrored and group.assigned_to and not self.replica.is_cut_off_from(group.assigned_to)
         return bool(is_running) or (group.state not in FINAL and self.is_within_reach(group))
 
     def is_within_reach(self, group: Task) -> bool:
-        """Return whether this is a download of the mirror whose node can be asked now. A user may have moved its files."""
+        """Return whether the group is a download of the mirror whose node is reachable, and still keeps its files.
+
+        A user may have moved the files to another node.
+        """
         node = self.replica.state.members.get(group.spec.node or "")
         copy = group.copy_in(node.folder) if node else None
         if not group.is_mirrored or node is None or copy is None or copy.surplus:
@@ -143,6 +166,7 @@ class MirrorDownloads:
         return self.node_status.is_reachable(node.id) and not self.replica.is_cut_off_from(node.id)
 
     async def _change(self, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
+        """Add those of the files (by URL) that no running download of the commit lists, to an existing group or a new one."""
         await self.replica.sync_for_write(fall_back=True)
         spec = self._new_spec(commit)
         groups = {group.spec.node: group for group in self._groups_of(commit) if self.is_within_reach(group)}
@@ -162,7 +186,7 @@ class MirrorDownloads:
             await self._cancel_stranded(commit)
 
     async def _cancel_stranded(self, commit: Commit) -> None:
-        """Cancel the commit's downloads that wait for a node. It would fetch the same files again when it is back."""
+        """Cancel the commit's downloads that wait for an unreachable node, which would fetch the same files when it is back."""
         for group in self._groups_of(commit):
             if group.state is TaskState.PENDING and not self.is_within_reach(group) and not self.replica.standalone:
                 await self.replica.change(Cancel(group.id))
@@ -180,18 +204,13 @@ class MirrorDownloads:
         )
 
     async def _choose_node(self, spec: TaskSpec, keepers: Collection[str | None], size: int) -> str:
-        """Return the node for `size` more bytes: one of the commit's `keepers`, else the default target, else the emptiest."""
+        """Return the id of the node that should download `size` more bytes of a commit. Raises `NotEnoughSpace`.
+
+        Of the nodes with room, it prefers in this order: one of the `keepers`, which already have a download of the commit;
+        the cluster's default target; this node; the one with the most free space.
+        """
         state, me = self.replica.state, self.replica.node_id
-        nodes = decisions.candidates(state, self.node_status.views())
-        if any(node.id in keepers and not node.view.online for node in nodes):
-            raise NotReady("cluster.not_current")  # A new leader has no reports yet.
-        is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
-        if is_hub_here or self.replica.standalone:
-            nodes = [node for node in nodes if node.id == me or node.id in keepers]
-        # A node whose disk is full takes no tasks at all, but it belongs into the error about space.
-        usable = [node for node in nodes if not node.unavailable_reason or _is_full(node)]
-        if not usable:
-            raise Unavailable("waiting.unavailable", reasons=[node.unavailable_reason for node in nodes])
+        usable = await self._usable_nodes(spec, keepers)
         default_targets = {member.id for member in targets(state.settings.deliver_to, state.members.values())}
 
         def rank(node: Candidate) -> tuple[int, ...]:
@@ -203,7 +222,22 @@ class MirrorDownloads:
             raise NotEnoughSpace("mirror.no_space", size=format_size(size), free=free, node=best.view.member.name)
         return best.id
 
+    async def _usable_nodes(self, spec: TaskSpec, keepers: Collection[str | None]) -> list[Candidate]:
+        """Return the nodes that could run the download if they have room. Raises `Unavailable` if there are none."""
+        nodes = decisions.candidates(self.replica.state, self.node_status.views())
+        if any(node.id in keepers and not node.view.online for node in nodes):
+            raise NotReady("cluster.not_current")  # A new leader has no reports yet.
+        is_hub_here = self.localhost_links and await self.localhost_links.own_servers(spec)
+        if is_hub_here or self.replica.standalone:
+            nodes = [node for node in nodes if node.id == self.replica.node_id or node.id in keepers]
+        # A node with a full disk takes no tasks. It stays in the list, so that the error is about space.
+        usable = [node for node in nodes if not node.unavailable_reason or _is_full(node)]
+        if not usable:
+            raise Unavailable("waiting.unavailable", reasons=[node.unavailable_reason for node in nodes])
+        return usable
+
     async def _submit(self, spec: TaskSpec, commit: Commit, files: Mapping[str, Entry], ref: str) -> None:
+        """Add a new group that downloads these files of the commit."""
         task_id = self._next_id(spec)
         if refuse_taken_folder(self.replica.state, spec):
             spec = replace(spec, out=f"{spec.out}-{task_id[:8]}")
@@ -229,7 +263,10 @@ class MirrorDownloads:
         await self.replica.change(submit)
 
     def _next_id(self, spec: TaskSpec) -> str:
-        """Return the id that every node would choose now. So if several add the same commit, only the first succeeds."""
+        """Return the id for a new download, which every node would choose alike.
+
+        So if several nodes add the same commit at once, only the first succeeds.
+        """
         state = self.replica.state
         if self.replica.standalone:  # The cluster may use that id meanwhile.
             return token_hex(8)
@@ -238,34 +275,46 @@ class MirrorDownloads:
         return next(task_id for task_id in ids if task_id not in state.tasks and task_id not in state.removed_ids)
 
     async def _extend(self, known: Task, files: Mapping[str, Entry], *, only_adds: bool) -> None:
-        group, new_files = known.spec.group, dict(files)
+        """Add files (by URL) to the existing download `known`, and have it fetch them.
+
+        With `only_adds`, a running attempt takes the files without a restart. Otherwise a new attempt begins.
+        """
+        group = known.spec.group
         assert group is not None
-        with closing(Draft(group.listing, self.clock.now())) as draft:
-            for index in range(len(group.listing.pages)):
-                lacking, faulty = (set(), set()) if only_adds else await self._lacking(known, index)
-                async for number, old in in_turns((await self.listings.page(group.listing, index)).items()):
-                    entry = old
-                    if new_files.pop(old.url, None):
-                        # The user may have edited the file. It stays, and only a new version gets a place beside it.
-                        changed_at = draft.listed_at if number in faulty else old.changed_at
-                        entry = replace(old, is_dropped=False, changed_at=changed_at)
-                    elif number in lacking and known.state in FINAL:
-                        # It has failed, or the user has canceled or deleted it. It comes again when a program asks for it.
-                        entry = replace(old, is_dropped=True)
-                    draft.append(entry, is_changed=entry != old)
-            for file in new_files.values():
-                draft.append_new(file)
-            listing = await draft.store(self.listings)
+        listing = await self._extended_listing(known, group.listing, files, only_adds=only_adds)
         spec = replace(self.credentials.decrypt(known.spec), headers=self.hub_choice.mirror_headers())
         spec = self.credentials.encrypt(replace(spec, group=replace(group, listing=listing)))
         await self.replica.change(Sync(known.id, spec, spec_hash(known.spec), only_adds=only_adds))
 
-    async def _lacking(self, group: Task, index: int) -> tuple[set[int], set[int]]:
-        """Return the numbers on a page whose files the group's node lacks, and those among them that it once had."""
+    async def _extended_listing(
+        self, known: Task, listing: StoredListing, files: Mapping[str, Entry], *, only_adds: bool
+    ) -> StoredListing:
+        """Store and return a listing with these files added. If `known` has ended, drop the other files that it lacks."""
+        new_files = dict(files)
+        with closing(Draft(listing, self.clock.now())) as draft:
+            for index in range(len(listing.pages)):
+                lacking = _Lacking(set(), set()) if only_adds else await self._lacking(known, index)
+                async for number, old in in_turns((await self.listings.page(listing, index)).items()):
+                    entry = old
+                    is_requested = new_files.pop(old.url, None) is not None
+                    if is_requested:
+                        # A file that the user has edited stays, and is only downloaded again if it counts as a new version.
+                        changed_at = draft.listed_at if number in lacking.faulty else old.changed_at
+                        entry = replace(old, is_dropped=False, changed_at=changed_at)
+                    elif number in lacking.numbers and known.state in FINAL:
+                        # The file has failed, or was canceled or deleted. It is fetched again when a program asks for it.
+                        entry = replace(old, is_dropped=True)
+                    draft.append(entry, is_changed=entry != old)
+            for file in new_files.values():
+                draft.append_new(file)
+            return await draft.store(self.listings)
+
+    async def _lacking(self, group: Task, index: int) -> _Lacking:
+        """Ask the group's node which files it lacks on the listing's page with this index."""
         rows = await self.task_files.rows(group, numbers_of_page(index), group.spec.node or "")
         published = {number for number, row in rows.items() if row.file.path}
         faulty = {number for number in published if rows[number].fault}
-        return set(numbers_of_page(index)) - published | faulty, faulty
+        return _Lacking((set(numbers_of_page(index)) - published) | faulty, faulty)
 
 
 def _is_full(node: Candidate) -> bool:
@@ -273,5 +322,8 @@ def _is_full(node: Candidate) -> bool:
 
 
 async def _as_node(change: Coroutine[Any, Any, None]) -> None:
-    """Make a change in the node's own name. A client only names files, and has no say in where they come from."""
+    """Run a change in the node's own name, without the client's identity from the request's context.
+
+    A client only names files, and has no say in where they come from.
+    """
     await asyncio.create_task(change, context=contextvars.Context())

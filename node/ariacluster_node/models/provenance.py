@@ -1,4 +1,4 @@
-"""Decide whether programs may take the files of a group for those of a repository on Hugging Face."""
+"""Decide whether a group can be trusted to have the real files of a repository on Hugging Face."""
 
 from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import InvalidInput
@@ -10,17 +10,17 @@ from ariacluster_node.state.handlers.lock_handlers import unowned_settings
 
 
 def genuine_repository(group: Task, state: ClusterState, default_hub: str) -> HubFolder | None:
-    """Return what the group's link names, if only a trusted hub has decided on its listing; else None.
+    """Return the repository that the group's link names, if its listing can only have come from a trusted hub. Else None.
 
-    `default_hub`: the node's `HF_ENDPOINT`. The result vouches for the rows of the group's manifest, not for the paths in
-    its folder: another download or the user may have put a file there. So read a file only through an intact row.
+    `default_hub` is the node's `HF_ENDPOINT`. The trust covers the rows of the group's manifest, not the paths in its
+    folder, where another download or the user may have put a file. So read a file only through an intact row.
     """
     repository = _repository_of(group)
     return repository if repository and not _distrust(group, repository, state, default_hub) else None
 
 
 def why_unlinked(group: Task, state: ClusterState, default_hub: str) -> str:
-    """Return why the files of a model don't get into the cache of Hugging Face, and what to do; empty if they do."""
+    """Return a message that says why a model's files are not linked into the cache of Hugging Face; empty if they are."""
     if group.spec.group is None or (repository := _repository_of(group)) is None:
         return ""
     mixed = message("hf_cache.mixed", id=group.id) if group.spec.group.is_mixed else ""
@@ -37,8 +37,8 @@ def _repository_of(group: Task) -> HubFolder | None:
 
 
 def _distrust(group: Task, repository: HubFolder, state: ClusterState, default_hub: str) -> str:
-    """Return why a stranger may have decided on the group's listing; empty if none has."""
-    # A proxy or a `Host` header may have supplied the listing, and with it the checksums, even if it is gone by now.
+    """Return a message if an untrusted party may have influenced the group's listing, or else an empty string."""
+    # A proxy or a `Host` header may have supplied the listing and its checksums, even if that option was removed since.
     if group.is_rerouted or (state.lock and state.is_unowned(group)):
         return message("hf_cache.untrusted", id=group.id)
     if repository.hub not in _trusted_hubs(state, default_hub):

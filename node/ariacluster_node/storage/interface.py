@@ -192,7 +192,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
 
 
 NO_FILE = ManifestFile(name="", size=0, modified=0)
-"""An empty row, which stands for a file that a manifest doesn't have."""
+"""An empty row. It stands for a file that a manifest lacks, and is the template for one that is not on the disk yet."""
 
 
 class NewFile(NamedTuple):

@@ -13,14 +13,12 @@ from ariacluster_node.files.copy_placement import SOURCE_ERROR
 from ariacluster_node.files.group_transfer import GroupTransfer, Offer, Senders, TransferContext
 from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.storage.interface import ManifestFile, RowsRequest
+from ariacluster_node.storage.interface import NO_FILE, ManifestFile, RowsRequest
 from ariacluster_node.tasks.listings import Listings
 
 MAX_RELATED_PAGES = 10
 """Other groups from the same server are searched for identical files only if their listing has at most this many pages."""
 
-NO_FILE = ManifestFile(name="", size=0, modified=0)
-"""An empty manifest row, used as the template for a file that is not on the disk yet."""
 
 _Choose = Callable[[Mapping[int, ManifestFile]], dict[int, Offer]]
 """A function that picks the files to fetch from another node.

@@ -25,11 +25,11 @@ from ariacluster_node.state.file_locations import folders_of, keeping_folders
 from ariacluster_node.storage.check_results import kept_files
 from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.group_parts import as_removed, with_error
-from ariacluster_node.storage.interface import ManifestFile, NewFile
+from ariacluster_node.storage.interface import NO_FILE, ManifestFile, NewFile
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
 from ariacluster_node.worker.group_origin import MAX_OPEN_FILES, GroupOrigin, Held, OriginContext
-from ariacluster_node.worker.group_peers import NO_FILE, GroupPeers, row_for
+from ariacluster_node.worker.group_peers import GroupPeers, row_for
 
 log = structlog.get_logger()
 
