@@ -329,7 +329,7 @@ class DataFolder:
             return None
         except OSError as error:
             raise StartFailed(f"{path} cannot be read: {error.strerror or error}.") from error
-        except ValueError as error:  # includes msgspec's errors
+        except ValueError as error:  # The decoding errors of msgspec are `ValueError`s, too.
             raise _damaged(path, "not what this program writes") from error
 
     def _write(self, path: Path, data: bytes) -> None:

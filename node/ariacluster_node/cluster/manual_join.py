@@ -287,7 +287,8 @@ async def _resolve(address: str) -> list[str]:
             found = await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return []
-    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # this keeps the scope of a link-local address
+    # `getnameinfo` is used because it keeps the scope of a link-local address, as in `fe80::1%eth0`.
+    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
     return [host_port(socket.getnameinfo(target, numeric)[0], int(port)) for *_, target in found]
 
 

@@ -387,7 +387,8 @@ class HttpPeerClient(PeerClient):
 
     async def fetch_certificate(self, api_address: str) -> bytes:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the caller decides whether to trust it
+        # The certificate is not verified here, because the caller decides whether to trust it.
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         try:
             async with asyncio.timeout(JOIN_TIMEOUT.total):
@@ -417,7 +418,8 @@ class HttpPeerClient(PeerClient):
     async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         reply = None
         if not pinned:
-            with suppress(Forbidden):  # a private laptop answers only its members
+            # A laptop away from home refuses plain HTTP. In that case, ask again below as a member, over mutual TLS.
+            with suppress(Forbidden):
                 reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT, "plain")
         reply = reply or await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
         nodes = _decode(reply.body, list[NodeInfo], api_address)
@@ -700,7 +702,8 @@ class HttpReportStream(ReportStream):
     async def receive(self) -> Overview:
         try:
             frame = await self._socket.receive()
-        except (aiohttp.ClientError, OSError) as error:  # receiving also answers pings
+        except (aiohttp.ClientError, OSError) as error:
+            # Receiving can fail with a write error, because it also answers pings.
             raise Unavailable("peer.stream_ended", address=self._leader, reason=error) from None
         if frame.type is aiohttp.WSMsgType.BINARY:
             try:
@@ -778,5 +781,6 @@ def error_of_peer(status: int, body: bytes) -> AriaClusterError:
     error = error_of(status, body)
     if error.status != 500:
         return error
-    by_status = {kind.status: kind for kind in (InvalidInput, NotFound, Conflict)}  # a response to HEAD has no body
+    # A response to HEAD has no body that names the error, so fall back on its status code.
+    by_status = {kind.status: kind for kind in (InvalidInput, NotFound, Conflict)}
     return by_status.get(status, Unavailable)(error.message)

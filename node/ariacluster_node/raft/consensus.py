@@ -170,7 +170,8 @@ class PySyncObjConsensus(Consensus, Listener):
         while self._status.leader in (None, self._status.me):
             if self._thread is None or self._loop.time() > deadline:
                 raise Unavailable("raft.transfer_timeout")
-            self._thread.transfer(to)  # ignored until a follower has caught up, so repeat it
+            # The core ignores the request until the successor has caught up, so it is repeated.
+            self._thread.transfer(to)
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def followers(self) -> list[Follower]:
@@ -356,6 +357,6 @@ class PySyncObjConsensus(Consensus, Listener):
         deadline = self._loop.time() + TRANSFER_TIMEOUT_S
         while self._status.is_leader and self._thread is not None and self._loop.time() < deadline:
             if not any(other.connected and other.node in self._status.voters for other in self.followers()):
-                return  # the others are stopping too
+                return  # No other voter is connected, probably because all nodes are stopping.
             self._thread.transfer()
             await asyncio.sleep(POLL_INTERVAL_S)

@@ -175,7 +175,7 @@ class _SyncObj(Requests):
         for command, index, _ in self.__raftLog[:]:
             try:
                 self._note_configuration(command, index)
-            except ValueError as error:  # includes msgspec's errors
+            except ValueError as error:  # The decoding errors of msgspec are `ValueError`s, too.
                 raise StartFailed(
                     f"Entry {index} of this node's log has an invalid list of nodes: {error}. It may be of a later "
                     "version of Aria Cluster: install that one."

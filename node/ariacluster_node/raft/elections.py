@@ -87,7 +87,8 @@ class _SyncObj(RaftBase):
             self._reply(node.id, RequestVoteReply(self.__raftCurrentTerm, False, request.pre))
             return
         _, last, last_term = self.__raftLog[-1]
-        is_up_to_date = (request.last_term, request.last) >= (last_term, last)  # §5.4.1
+        # The candidate's log must be at least as up to date as ours (§5.4.1).
+        is_up_to_date = (request.last_term, request.last) >= (last_term, last)
         if request.pre:
             granted = is_up_to_date and request.term > self.__raftCurrentTerm
             self._reply(node.id, RequestVoteReply(request.term if granted else self.__raftCurrentTerm, granted, True))
@@ -114,7 +115,7 @@ class _SyncObj(RaftBase):
                     self._won_pre_vote = True
                     self.__raftElectionDeadline = 0
         elif self.__raftState == _RAFT_STATE.CANDIDATE and vote.term == self.__raftCurrentTerm:
-            self._votes.add(node.id)  # a set: a repeated message is not a second vote
+            self._votes.add(node.id)  # The votes are a set, so a repeated message is not a second vote.
             self._count_votes()
 
     def _count_votes(self) -> None:

@@ -88,7 +88,7 @@ class _SyncObj(LeaderRole):
         try:
             for command, _, _ in entries:
                 self.__parseChangeClusterRequest(command)
-        except ValueError as error:  # includes msgspec's errors
+        except ValueError as error:  # The decoding errors of msgspec are `ValueError`s, too.
             return f"an entry has an invalid list of nodes: {error}"
         return ""
 

@@ -245,6 +245,7 @@ def _settings(wal: Wal, timing: Timing) -> SyncObjConf:
         appendEntriesUseBatch=True,  # The core sends new entries itself, at the end of each tick.
         leaderFallbackTimeout=timing.quorum_s,
         commandsQueueSize=MAX_QUEUED,
-        commandsWaitLeader=False,  # a queued command would outlive the deadline of its caller
+        # Don't queue commands while there is no leader: they could be committed after their caller has given up.
+        commandsWaitLeader=False,
         dynamicMembershipChange=True,
     )

@@ -192,7 +192,7 @@ class RaftThread:
         try:
             await asyncio.shield(started)
         except asyncio.CancelledError:
-            await asyncio.wait({started})  # it can't be stopped before it has started
+            await asyncio.wait({started})  # The thread can't be stopped before it has started.
             if started.exception() is None:
                 await self.stop()
             raise

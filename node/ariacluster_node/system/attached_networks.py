@@ -81,7 +81,7 @@ def network_of(host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwor
             host, _DISCARD_PORT, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST
         )[0]
         with socket.socket(family, kind) as probe:
-            probe.connect(target)  # this only looks up the route
+            probe.connect(target)  # Connecting a UDP socket sends nothing. It only looks up the route.
             source, other = (ipaddress.ip_address(text.partition("%")[0]) for text in (probe.getsockname()[0], host))
         for network in networks:
             if source != other and any(own.ip == source and other in own.network for own in network.addresses):

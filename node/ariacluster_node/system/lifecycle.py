@@ -51,7 +51,7 @@ def share_one_heap() -> None:
 
     Otherwise glibc gives each thread its own heap, and each keeps megabytes of file blocks that were freed long ago.
     """
-    m_arena_max = -8  # mallopt(3)
+    m_arena_max = -8  # This is the constant M_ARENA_MAX of mallopt(3).
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(m_arena_max, 1)
 
@@ -74,7 +74,7 @@ async def release_free_memory() -> None:
 
 
 def _trim_heap() -> None:
-    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # only in glibc
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # Only glibc has this function.
         trim(0)
 
 

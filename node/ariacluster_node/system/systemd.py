@@ -53,5 +53,5 @@ class SystemdNotifier:
             sender.setblocking(False)
             try:
                 sender.sendto(state.encode(), address)
-            except OSError as error:  # not a reason to stop the node
+            except OSError as error:  # A failed notification is no reason to stop the node.
                 log.debug("systemd notification failed", message=state, reason=str(error))

@@ -78,7 +78,7 @@ class InterfaceCache:
         """Return the current interfaces. Without netlink, every call lists them."""
         if self._interfaces is None or self._may_have_changed():
             self._interfaces = None
-            self._subscribe()  # before listing, so that no change is missed
+            self._subscribe()  # Subscribe before listing, so that no change in between is missed.
             self._interfaces = await asyncio.to_thread(list_interfaces)
         return self._interfaces
 

@@ -90,7 +90,7 @@ def clocks() -> tuple[float, ...]:
 
     CLOCK_BOOTTIME and the wall clock count sleep. Only the wall clock counts a paused virtual machine.
     """
-    boot = getattr(time, "CLOCK_BOOTTIME", None)  # Linux only
+    boot = getattr(time, "CLOCK_BOOTTIME", None)  # Only Linux has this clock.
     return (time.monotonic(), time.time(), *([] if boot is None else [time.clock_gettime(boot)]))
 
 
@@ -230,7 +230,7 @@ class ZeroconfDiscovery:
                     await self._follow(self._zeroconf, interfaces)
             except (OSError, RuntimeError, ValueError, Error) as error:
                 reason = str(error) or type(error).__name__
-                if reason != self._last_warning:  # once for each reason, not every few seconds
+                if reason != self._last_warning:  # Warn once for each reason, and not at every check.
                     self._last_warning = reason
                     log.warning("multicast unavailable", reason=reason, hint="use --join")
         for entry in list(self._entries):
@@ -257,7 +257,8 @@ class ZeroconfDiscovery:
         """Switch to the current interfaces, and query for nodes on new links."""
         before, self._interfaces = self._interfaces, interfaces
         try:
-            await self._announce()  # first, because zeroconf announces on a new interface at once
+            # Update the records first, because zeroconf announces them on a new interface at once.
+            await self._announce()
             await zeroconf.async_update_interfaces(address_choice.sending_interfaces(interfaces))
             self._require_any(interfaces)
             self._spawn(self._reannounce())

@@ -214,7 +214,7 @@ class Snapshots:
             self._disk.sync_folder()
         except OSError as error:
             raise self._not_received(error) from error
-        except StartFailed as error:  # the leader has a newer version
+        except StartFailed as error:  # The leader runs a newer version, whose format this node can't read.
             raise NewerFormat(error.detail) from error
         return meta
 
@@ -364,7 +364,8 @@ def _chunks(reader: Reader, path: str, at: int, crc: int) -> Iterator[bytes]:
         length, chunk_crc = CHUNK.unpack(head)
         if length == 0:
             end = head + _CRC.pack(zlib.crc32(head, crc))
-            if chunk_crc == count and reader.pread(at, len(end) + 1) == end:  # nothing may follow
+            # One byte more is read, to check that the file ends here.
+            if chunk_crc == count and reader.pread(at, len(end) + 1) == end:
                 return
             break
         if length > MAX_CHUNK_BYTES:

@@ -258,7 +258,8 @@ class Wal:
                 self._due = True
                 self.sync()
             if self._writing is not None and self._writing.file is not None:
-                self._writing.file.close()  # It may have begun a segment before the disk was full.
+                # The pending write may have opened a new segment before it found the disk full.
+                self._writing.file.close()
             self._file.close()
             self._file = None
 
@@ -427,7 +428,8 @@ class Wal:
         if chain:
             newest = chain[-1]
             before = (newest.number, newest.starts[-1]) if len(newest.records) > 1 else newest.before
-        if before is None or before[0] != chain[-1].number:  # the newest segment is redundant
+        # The new segment doesn't build on the newest existing one, which is therefore dropped.
+        if before is None or before[0] != chain[-1].number:
             del self._numbers[-1:], self._lows[-1:]
         leftovers = [name for name in names if number_of(name) not in self._numbers]
         for name in segment_names:

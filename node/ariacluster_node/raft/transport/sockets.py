@@ -353,7 +353,7 @@ def _tune(sock: socket.socket) -> None:
         ("TCP_KEEPCNT", 3),
         ("TCP_USER_TIMEOUT", USER_TIMEOUT_MS),
     ):
-        if hasattr(socket, name):  # depends on the platform
+        if hasattr(socket, name):  # Not every platform has all of these options.
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
