@@ -4,7 +4,7 @@ Entry point: `lock_and_login.py` changes the lock; `authentication.py` tells who
 
 Where each rule is (some lie in lower packages, because the CLI or the state machine needs them):
 - Valid passwords: `protocol/lock.py`. Their hashes: `peers/passwords.py`. The delay after wrong ones: `guess_limit.py`.
-- Lifetimes of logins and one-time links: `authentication.py`. The web app's side of them: its `logins.py`.
+- Lifetimes of logins and one-time links: `authentication.py`. The web app's side: `ariacluster_ui/login_check.py`.
 - Names and number of tokens: `lock_and_login.py`. The stored lock and tokens: `peers/access.py`.
 - The scope that a request needs: at its route in `api/`, enforced by `api/authorization.py`. The handlers: `api/lock.py`.
 - Invitations: `cluster/invitations.py`. Admitting a node: `cluster/join_requests.py`.
