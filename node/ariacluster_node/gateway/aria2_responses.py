@@ -1,4 +1,4 @@
-"""The gateway's side of one download: the addresses that aria2 gets, the responses to them, and what has failed."""
+"""Answer aria2's requests for one download: give aria2 an address for each link, serve these addresses, and keep the errors."""
 
 import asyncio
 import hashlib
@@ -29,15 +29,15 @@ from ariacluster_node.storage.interface import Reserve
 from ariacluster_node.system.concurrency import Throttle
 
 DOMAIN = ".invalid"
-"""No name server knows these names (RFC 6761, section 6.4)."""
+"""The ending of the host names in the addresses that aria2 gets. No name server resolves it (RFC 6761, section 6.4)."""
 
 PATH = re.compile(r"/([0-9a-f]{32})/([0-9]{1,9})([/?]\S*)?")
-"""The path of an address: the download's token, the number of the link, and what aria2 has appended."""
+"""The path of a gateway address: the download's token, the number of the link, and anything that aria2 has appended."""
 
 _ADDRESS = re.compile(rf"http://\w+{re.escape(DOMAIN)}{PATH.pattern}")
 
 _PASSED_HEADERS = ("Last-Modified", "Digest")
-"""aria2 needs them for `remote-time`, and to verify the file."""
+"""The headers of a server that aria2 gets. It needs them for the option `remote-time`, and to verify the file."""
 
 MIN_RESERVED_STEP, MAX_RESERVED_STEP = 256 << 10, 16 << 20
 """A file of unknown size reserves its disk space in steps, which grow with it."""
@@ -48,33 +48,61 @@ _MOST_HOPEFUL_FIRST = (FailureKind.ORIGIN, FailureKind.THROTTLED, FailureKind.UN
 
 
 class Reply(NamedTuple):
-    """A response for aria2. `length` in bytes, None if unknown. `blocks` may raise `GatewayError`. Call `close` in any case."""
+    """A response that the gateway sends to aria2. The caller must call `close` in any case."""
 
     status: int
     headers: Mapping[str, str]
     length: int | None
+    """The length of the body in bytes; None if unknown."""
     blocks: AsyncIterator[bytes]
+    """The body. Iterating over it may raise `GatewayError`."""
     close: Callable[[], None] = lambda: None
 
 
 class FtpTransfer(NamedTuple):
-    """The way to an FTP data connection. `is_safe_to_end`: aria2 knows the file's size, or has got all of it."""
+    """An FTP data connection that a server has offered, and that aria2 is about to open through the gateway."""
 
     route: Route
     is_safe_to_end: asyncio.Future[bool]
+    """Becomes true if aria2 knows the file's size or has got all of it. Otherwise the connection must end with a reset, or
+    aria2 would take the file for complete."""
 
 
 Address = tuple[str, int]
-"""Host and port."""
+"""The host and the port of a server."""
 
 Handler = Callable[[str, ByteRange], Awaitable[Reply]]
-"""Answers a request for an address. Gets the real link with what aria2 has appended. Raises `GatewayError`."""
+"""Answers aria2's request for a gateway address. It gets the real link, with anything that aria2 has appended, and the wanted
+range. Raises `GatewayError`."""
+
+
+class _Delay(NamedTuple):
+    """A server's request not to be contacted for a while (Retry-After)."""
+
+    until: float
+    """The loop time at which the server may be contacted again."""
+    error: GatewayError
+
+
+class _Link(NamedTuple):
+    """A real link that aria2 knows only by a gateway address, and the function that answers requests for that address."""
+
+    url: str
+    handler: Handler
 
 
 class GatewayDownload:
-    """One attempt of a download. Its addresses work until `Gateway.close`. `on_change` is called when there is news.
+    """The gateway's side of one attempt of a download. Its addresses work until `Gateway.close`.
 
-    `counts_tries`: the cluster repeats failed requests itself, so aria2's retries reach no server until bytes have arrived.
+    Args:
+        session: Makes the requests to the servers.
+        folder: The staging folder, where the versions of partial files are recorded.
+        on_change: Is called when the download must end, because a file has changed or the disk is full.
+        throttles: The speed limits of the download and of the node.
+        counts_tries: The cluster counts and repeats failed requests itself. So until the first bytes have arrived, aria2's own
+            retries get the last error again and reach no server.
+        uplinks: Spreads the connections over relays. Without it, no relay is used.
+        reserve: Reserves disk space before aria2 gets the bytes.
     """
 
     def __init__(
@@ -95,35 +123,39 @@ class GatewayDownload:
         self.uplinks = uplinks or DownloadUplinks(UplinkBalancer(), "", on_change)
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
-        """FTP and SFTP links. Without any, aria2 gets no tunnel."""
+        """The download's FTP and SFTP links. If there are none, the gateway refuses to open a tunnel for aria2."""
         self.has_ftp_login = False
-        """aria2 has the task's login, which it sends to every FTP or SFTP server."""
+        """Whether aria2 has got the task's FTP login, which it would send to every FTP or SFTP server."""
         self.ftp_servers: dict[Address, bool] = {}
-        """True for those that have begun a transfer."""
+        """The download's FTP servers, and whether each has begun a transfer."""
         self.ftp_transfers: dict[Address, FtpTransfer] = {}
-        """By the port that an FTP server has named for the data connection."""
+        """The data connections that FTP servers have offered, by host and data port."""
         self.ftp_errors: dict[Address, GatewayError] = {}
         self._last_error: GatewayError | None = None
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
         self._reserve = reserve
         self._reserved: dict[RemoteFile, int] = {}
-        """The bytes of disk space that each file has."""
+        """The bytes of disk space that are reserved for each file."""
         self._reserved_total = 0
         self._no_room: GatewayError | None = None
         self._allows_retries = not counts_tries
         self._testing_ranges: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        """By link."""
-        self._links: list[tuple[str, Handler]] = []
+        """A lock for each link, held during the request that shows whether its server sends ranges."""
+        self._links: list[_Link] = []
         self._shared: dict[str, str] = {}
-        self._delays: dict[str, tuple[float, GatewayError]] = {}
-        """By server of a web seed or tracker: the loop time until which it has asked not to be contacted, and its error."""
+        """The address of each web seed and tracker, by its link."""
+        self._delays: dict[str, _Delay] = {}
+        """The servers of web seeds and trackers that have asked not to be contacted for a while, by host."""
         self._ftp_files: dict[tuple[Address, tuple[bytes, ...]], list[tuple[RemoteFile, Mirror]]] = {}
 
-    # -- addresses. These methods may run in a thread before aria2 has the download. -------------------------------------
+    # -- addresses: the methods below may run in a thread, as long as aria2 doesn't have the download yet --------------
 
     def add_file(self, links: Sequence[str], spec: FileSpec) -> list[str]:
-        """Return the address for each link of a file. Links that aria2 downloads itself stay as they are."""
+        """Register a file, and return the gateway address for each of its links.
+
+        Links other than HTTP are returned unchanged.
+        """
         file = RemoteFile(self.session, self.record, list(dict.fromkeys(links)), spec, self._on_change)
         self.files.append(file)
         for mirror in file.ftp_mirrors:
@@ -133,13 +165,13 @@ class GatewayDownload:
         for mirror in file.mirrors:
             mirror.gateway_address = self.add_handler(mirror.link, partial(self._send_file, file, mirror))
         addresses = {mirror.link: mirror.gateway_address for mirror in file.mirrors}
-        return [addresses.get(link) or self._leave(link) for link in links]
+        return [addresses.get(link) or self._leave_to_aria2(link) for link in links]
 
     def add_link(self, link: str) -> str:
         """Return the address for a web seed or tracker. Their responses need no check: a torrent has a hash for each piece."""
         if link not in self._shared:
             is_http = self.session.speaks_http(link)
-            self._shared[link] = self.add_handler(link, self._forward) if is_http else self._leave(link)
+            self._shared[link] = self.add_handler(link, self._forward) if is_http else self._leave_to_aria2(link)
         return self._shared[link]
 
     def add_zeros(self, size: int) -> str:
@@ -147,13 +179,17 @@ class GatewayDownload:
         return self.add_handler("", partial(_send_zeros, size))
 
     def add_handler(self, link: str, handler: Handler) -> str:
-        """Return a new address. Each host has a name of its own, by which aria2 limits connections and chooses mirrors."""
-        self._links.append((link, handler))
+        """Return a new gateway address that stands for `link`, and whose requests `handler` answers.
+
+        Each real host gets a made-up host name of its own, because aria2 limits connections and chooses mirrors by host.
+        """
+        self._links.append(_Link(link, handler))
         host = hashlib.blake2b(split(link).host.encode(errors="replace"), digest_size=8).hexdigest()
         # aria2 appends the name of a torrent's file to a web seed only if that ends in a slash (BEP 19).
         return f"http://{host}{DOMAIN}/{self.token}/{len(self._links) - 1}{'/' if link.endswith('/') else ''}"
 
-    def _leave(self, link: str) -> str:
+    def _leave_to_aria2(self, link: str) -> str:
+        """Return a link that aria2 downloads itself unchanged, and note if it needs an FTP or SFTP tunnel."""
         url = split(link)
         if url.scheme in ("ftp", "sftp"):
             self.ftp_links.append(link)
@@ -162,11 +198,11 @@ class GatewayDownload:
         return link
 
     def reveal(self, text: str) -> str:
-        """Replace the addresses in a text of aria2 by the real links."""
+        """Replace the gateway addresses in a text from aria2, such as an error message, by the real links."""
         return _ADDRESS.sub(lambda found: self._link_at(int(found[2]), found[3] or ""), text)
 
     def _link_at(self, number: int, suffix: str) -> str:
-        link = self._links[number][0] if number < len(self._links) else ""
+        link = self._links[number].url if number < len(self._links) else ""
         suffix = suffix.removeprefix("/") if link.endswith("/") else suffix
         return link + (f"&{suffix[1:]}" if suffix.startswith("?") and "?" in link else suffix)
 
@@ -177,7 +213,7 @@ class GatewayDownload:
         if number >= len(self._links):
             raise GatewayError(retry.NOT_FOUND, "failure.not_found")
         try:
-            return await self._links[number][1](self._link_at(number, suffix), wanted)
+            return await self._links[number].handler(self._link_at(number, suffix), wanted)
         except GatewayError as error:
             self._last_error = error
             raise
@@ -215,7 +251,10 @@ class GatewayDownload:
         return reply._replace(length=None) if file.is_chunked else reply
 
     async def _make_room(self, file: RemoteFile, size: int, *, is_announced: bool) -> None:
-        """Have the disk space for this much of the file reserved, or end the download with a `GatewayError`."""
+        """Reserve disk space for `size` bytes of the file.
+
+        If the disk is too full, end the download and raise `GatewayError`.
+        """
         if (growth := size - self._reserved.get(file, 0)) > 0:
             self._reserved[file] = size
             self._reserved_total += growth
@@ -232,7 +271,7 @@ class GatewayDownload:
         """Return the body for aria2, which part of the file it is, and its headers. Raises `GatewayError`."""
         response = None
         if wanted.start and self.uplinks.relays and file.can_be_relayed(mirror):
-            # aria2 opens its connections all at once. The first one shows whether the others can go to relays.
+            # aria2 opens its connections all at once. The first shows whether the server sends ranges, as relays need.
             async with self._testing_ranges[mirror.link]:
                 response = await file.open(mirror, wanted) if mirror.sends_ranges is None else None
             size = file.known_version(mirror).size
@@ -262,14 +301,15 @@ class GatewayDownload:
                 block = block[length:]
 
     async def _forward(self, link: str, wanted: ByteRange) -> Reply:
+        """Answer a request for a web seed or tracker with the server's response, without checking its version."""
         now, server = asyncio.get_running_loop().time, name_of_server(link)
-        if (delay := self._delays.get(server)) and now() < delay[0]:
-            raise delay[1].with_traceback(None)
+        if (delay := self._delays.get(server)) and now() < delay.until:
+            raise delay.error.with_traceback(None)
         try:
             response = await self.session.get(link, wanted.headers)
         except GatewayError as error:
             if error.retry_after:
-                self._delays[server] = now() + error.retry_after / 1000, error
+                self._delays[server] = _Delay(now() + error.retry_after / 1000, error)
             raise
         if response.extent.start != wanted.start:
             response.close()
@@ -278,7 +318,10 @@ class GatewayDownload:
         return _reply(response.extent, _passed_headers(response) | encoding, response.blocks(), response.close)
 
     async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Implement `Downloader.read`. Raises `GatewayError`."""
+        """Serve a client that waits for the bytes of the file `name` from `start` to before `stop`, as in `Downloader.read`.
+
+        Raises `GatewayError`.
+        """
         files = [file for file in self.files if file.name == name]
         if len(files) != 1 or self.reader_priority.prefer(name, start):
             return
@@ -305,31 +348,35 @@ class GatewayDownload:
 
     @property
     def change(self) -> GatewayError | None:
-        """The error that ends the download, whatever aria2 does: a server has replaced a file, or it doesn't fit."""
+        """The error that ends the download whatever aria2 does: a server has replaced a file, or the disk is too full."""
         return next((file.change for file in self.files if file.change), self._no_room)
 
     @property
     def error(self) -> GatewayError | None:
-        """The reason why aria2 has run out of addresses. Of several mirrors, the one that may work again decides."""
+        """The error that explains why all links have failed: of several, the one that a retry most likely overcomes."""
         failed = [file for file in self.files if file.mirrors and all(mirror.error for mirror in file.mirrors)]
         errors = [mirror.error for file in failed[:1] or self.files for mirror in file.mirrors if mirror.error]
         return _most_hopeful([*errors, *self.ftp_errors.values()]) or self._last_error
 
 
 def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
+    """Return the error that a new attempt is most likely to overcome; None if there are no errors."""
+
     def rank(error: GatewayError) -> int:
         if isinstance(error, UnconfirmedMirror):
-            return -1  # it works, and the others may never come back
-        # A mirror with another file must not cost the partial data while the others may come back.
+            return -1  # This mirror works, and the other mirrors may never come back.
+        # An error that discards the partial file ranks lower, because another mirror may come back and continue the file.
         if error.kind in _MOST_HOPEFUL_FIRST and not retry.CAUSES[error.code].restart:
             return _MOST_HOPEFUL_FIRST.index(error.kind)
-        return len(_MOST_HOPEFUL_FIRST) + (error.kind is FailureKind.LINK)
+        if error.kind is FailureKind.LINK:
+            return len(_MOST_HOPEFUL_FIRST) + 1
+        return len(_MOST_HOPEFUL_FIRST)
 
     return min(errors, key=rank, default=None)
 
 
 def _passed_headers(response: Response) -> dict[str, str]:
-    # A digest is that of the bytes as they were sent.
+    # The Digest header of an encoded response describes the encoded bytes, so aria2 must not verify the file with it.
     passed = _PASSED_HEADERS[:1] if "Content-Encoding" in response.headers else _PASSED_HEADERS
     return {name: value for name in passed if (value := response.headers.get(name, "")).isascii() and value}
 

@@ -52,27 +52,28 @@ LOOKUP_TTL_S = 30.0
 """Time for which the addresses of a host are used again: a download opens up to 16 connections to it at once."""
 
 MAX_HOSTS = 1024
-"""Hosts whose addresses are cached."""
+"""The most hosts whose IP addresses are cached."""
 
 MAX_LOOKUPS = 8
 
 MAX_POOLS = 1024
-"""Each proxy has its own pool. Beyond this number, the one that was used longest ago is closed."""
+"""The most connection pools; each proxy needs its own. Beyond this number, the least recently used proxy's pool is closed."""
 
 MAX_REUSED = 512
-"""Connections that may stay open between requests. One Metalink can name thousands of servers."""
+"""The most connections that may stay open between requests. One Metalink can name thousands of servers."""
 
 LOOKUP_TIMEOUT_S = 11.0
-"""Enough for the system to try a second and a third name server."""
+"""The timeout of a name lookup. It is long enough for the system to try a second and a third name server."""
 
 NEXT_ADDRESS_AFTER_S = 0.25
-"""RFC 8305, section 5."""
+"""The wait for a connection before a host's next IP address is tried as well (Happy Eyeballs: RFC 8305, section 5)."""
 
 MIN_BLOCK_BYTES, MAX_BLOCK_BYTES = 16 * 1024, 256 * 1024
-"""Bytes that a connection receives at once: from one TLS record to asyncio's default."""
+"""The bounds for the bytes that a connection receives at once: from one TLS record to asyncio's default."""
 
 ALL_BLOCKS_BYTES = 8 * 1024 * 1024
-"""The blocks of all connections together. Up to six of each are on their way to aria2."""
+"""The block size of a connection is this number divided by the number of connections. That bounds the memory, because each
+connection has up to six blocks on their way to aria2."""
 
 _PROXY_SCHEMES = frozenset({"http", "https", "socks4", "socks4a", "socks5", "socks5h"})
 
@@ -81,14 +82,16 @@ SYSTEM_CA_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/c
 
 
 class Reach(Enum):
-    """The addresses that a connection may use."""
+    """The IP addresses to which a connection may go."""
 
     ANY = "any"
     OTHER_MACHINES = "other machines"
     THIS_MACHINE = "this machine"
-    """For a server that the owner has permitted: another machine of the same name could redirect to any of its paths."""
+    """Only this machine's addresses, for a local server that the owner has permitted. Otherwise another machine with the same
+    name could answer, and redirect to any path of the local server."""
 
     def allows(self, address: str) -> bool:
+        """Return whether a connection may go to this IP address."""
         if self is Reach.THIS_MACHINE:
             return is_this_machine(address)
         return self is Reach.ANY or not is_local(address)
@@ -102,24 +105,40 @@ class Egress(NamedTuple):
 
 
 class Route(NamedTuple):
-    """The way to a server. `addresses`: those of the proxy or else of the server, all of them checked."""
+    """The checked way to a server: directly, or through a proxy."""
 
     proxy: Proxy | None
     addresses: list[str]
+    """The IP addresses to connect to, which have passed the address check: those of the proxy, or else of the server."""
     destination: str = ""
-    """The server's name or address for the proxy."""
+    """The name or IP address of the server that the proxy is asked for; empty without a proxy."""
 
     def to_peer_of(self, writer: asyncio.StreamWriter) -> "Route":
-        """Return the route for FTP's data connections. A name may have several addresses, and only one expects them."""
+        """Return this route with only the IP address to which `writer` is connected, for FTP's data connections.
+
+        A host may have several addresses, and only the one with the control connection expects the data connection.
+        """
         peer = (writer.get_extra_info("peername") or [""])[0]
         return self._replace(addresses=[peer]) if peer in self.addresses else self
 
 
-class OriginNetwork:
-    """Name lookups, certificates and connection pools, shared by all downloads.
+class _CachedLookup(NamedTuple):
+    """A name lookup that is running or has ended."""
 
-    `allow_local`: downloads may use servers on this machine. `ca_file`: certificates to trust besides those of the system;
-    raises `ConfigError` if it has none.
+    began_at: float
+    """The loop time at which the lookup began."""
+    task: asyncio.Task[list[str]]
+
+
+class OriginNetwork:
+    """The node's access to origin servers: name lookups, certificates and connection pools, shared by all downloads.
+
+    Args:
+        lookup: Returns the IP addresses of a host.
+        allow_local: Whether downloads may use servers on this machine.
+        proxies: The node's own proxies.
+        ca_file: Certificates to trust besides those of the system. Raises `ConfigError` if the file has none.
+        check_certificate: Whether the certificates of servers are verified.
     """
 
     def __init__(
@@ -138,11 +157,12 @@ class OriginNetwork:
         self._lookup = lookup
         self._ca_file, self._check_certificate = ca_file, check_certificate
         self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}
+        """The TLS contexts, by whether they check the host name."""
         self._loading_certificates = asyncio.Lock()
         self._pools: dict[Egress, aiohttp.ClientSession] = {}
         self._reused: list[socket.socket] = []
-        self._lookups: dict[str, tuple[float, asyncio.Task[list[str]]]] = {}
-        """When each lookup began (loop time), and its result."""
+        self._lookups: dict[str, _CachedLookup] = {}
+        """The cached name lookups, by host."""
         self._lookup_slots = asyncio.Semaphore(MAX_LOOKUPS)
 
     async def close(self) -> None:
@@ -154,15 +174,21 @@ class OriginNetwork:
         await asyncio.gather(*lookups, *(pool.close() for pool in pools), return_exceptions=True)
 
     def size_blocks(self, connections: int) -> None:
-        """Choose the block size of the next requests. Large blocks save time, but would take 1.6 MB for each connection."""
+        """Choose the block size for the next requests from the number of open connections.
+
+        Large blocks save time, but would take 1.6 MB for each connection.
+        """
         self.block_bytes = max(MIN_BLOCK_BYTES, min(MAX_BLOCK_BYTES, ALL_BLOCKS_BYTES // connections))
         # asyncio has no parameter for the buffer of a TLS connection. A version without this attribute only needs more memory.
         setattr(sslproto.SSLProtocol, "max_size", self.block_bytes)  # noqa: B010
 
     def proxy_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Proxy | None:
-        """Return the proxy for a task with these options. `local_servers`: see `Job`."""
+        """Return the proxy through which a task with these options reaches `target`; None for a direct connection.
+
+        `local_servers` are the servers on this machine (`host:port`) that the node's owner has allowed for the task.
+        """
         proxy = self.proxies.choose(target, options)
-        # To the node's proxy, `localhost` is its own machine.
+        # A permitted server on this machine bypasses the node's proxy, to which `localhost` means the proxy's machine.
         is_permitted = any(server.rpartition(":")[0] == target.host for server in local_servers)
         return None if proxy and proxy.of_node and is_permitted else proxy
 
@@ -171,12 +197,12 @@ class OriginNetwork:
         return await self._resolve(target, *self.egress_for(target, options, local_servers))
 
     def egress_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Egress:
-        """Like `route`, but without a name lookup. Raises `GatewayError`."""
+        """Return the proxy and the allowed addresses for a server, without a name lookup. Raises `GatewayError`."""
         usual = self.usual_reach
         if (proxy := self.proxy_for(target, options, local_servers)) is None:
             is_permitted = usual is not Reach.ANY and f"{target.host}:{target.port}" in local_servers
             return Egress(None, Reach.THIS_MACHINE if is_permitted else usual)
-        # Other names are for the proxy to look up.
+        # Only IP addresses and this machine's own names can be checked here, because the proxy looks up all other names.
         if is_own_name(target.host) or ip_of(target.host.rstrip(".")):
             _within(usual, target.host, ["127.0.0.1" if is_own_name(target.host) else target.host.rstrip(".")])
         if proxy.scheme not in _PROXY_SCHEMES or not proxy.host:
@@ -202,9 +228,9 @@ class OriginNetwork:
         since, lookup = self._lookups.get(host, (0.0, None))
         if lookup is None or (lookup.done() and now - since > LOOKUP_TTL_S):
             lookup = asyncio.create_task(self._look_up(host))
-            self._lookups[host] = now, lookup
+            self._lookups[host] = _CachedLookup(now, lookup)
             if len(self._lookups) > MAX_HOSTS:
-                self._lookups = {name: known for name, known in self._lookups.items() if not known[1].done()}
+                self._lookups = {name: known for name, known in self._lookups.items() if not known.task.done()}
         if not (found := await asyncio.shield(lookup)):
             raise GatewayError(UNKNOWN_HOST, message("failure.lookup", host=host))
         return _within(reach, host, found)
@@ -217,7 +243,7 @@ class OriginNetwork:
             return []
 
     async def tls_context(self, *, checks_name: bool = True) -> ssl.SSLContext:
-        """Load the certificates at their first use, which saves an idle node 2 MB."""
+        """Return the shared TLS context. The certificates are loaded at its first use, which saves an idle node 2 MB."""
         async with self._loading_certificates:
             if checks_name not in self._tls:
                 context = await asyncio.to_thread(_create_tls_context, self._ca_file, self._check_certificate)
@@ -226,9 +252,9 @@ class OriginNetwork:
         return self._tls[checks_name]
 
     async def pool(self, egress: Egress) -> aiohttp.ClientSession:
-        """Return a shared client, which checks the addresses of each new connection.
+        """Return the shared aiohttp client for this proxy and reach, which checks the addresses of each new connection.
 
-        It tunnels through the proxy, unless a request has the argument `proxy`.
+        The client tunnels through the proxy, unless a request has aiohttp's argument `proxy`.
         """
         if len(self._pools) > MAX_POOLS:
             await self._pools.pop(next(key for key in self._pools if key.proxy)).close()
@@ -239,10 +265,13 @@ class OriginNetwork:
     async def open_stream(
         self, route: Route, target: Url, connect_timeout: float, timeout: float, *, tunnels: bool = True
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Open a TCP connection. A proxy then has `timeout` seconds to answer. Raises `GatewayError`."""
+        """Open a TCP connection along a route. Raises `GatewayError`.
+
+        If the route has a proxy and `tunnels` is true, the proxy then has `timeout` seconds to open a tunnel to `target`.
+        """
         proxy, server = route.proxy, f"{target.host}:{target.port}"
         port = proxy.port if proxy else target.port
-        infos = [(_family(one), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (one, port)) for one in route.addresses]
+        infos = [(_family(ip), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (ip, port)) for ip in route.addresses]
         try:
             async with asyncio.timeout(connect_timeout):
                 connected = await aiohappyeyeballs.start_connection(infos, happy_eyeballs_delay=NEXT_ADDRESS_AFTER_S)
@@ -266,7 +295,10 @@ class OriginNetwork:
     async def connect(
         self, request: aiohttp.ClientRequest, proxy: Proxy | None, reach: Reach, timeouts: aiohttp.ClientTimeout
     ) -> ResponseHandler:
-        """Open a connection for aiohttp, whose own way has one timeout for TCP and TLS. Raises `GatewayError`."""
+        """Open a connection for an aiohttp request. Raises `GatewayError`.
+
+        This replaces aiohttp's own code, which has a single timeout for both TCP and TLS.
+        """
         target, loop = split(str(request.url.origin())), asyncio.get_running_loop()
         route, timeout = await self._resolve(target, proxy, reach), timeouts.sock_read
         assert timeouts.sock_connect is not None
@@ -296,15 +328,16 @@ class OriginNetwork:
             transport.abort()
             raise translate(error, request.url.host_port_subcomponent or target.host, proxy) from None
         protocol.connection_made(transport)
-        self._reused = [one for one in self._reused if one.fileno() != -1]
+        self._reused = [kept for kept in self._reused if kept.fileno() != -1]
         if len(self._reused) >= MAX_REUSED:
-            protocol.force_close()  # after its first response
+            protocol.force_close()  # This closes the connection after its first response.
         elif connected := transport.get_extra_info("socket"):
             self._reused.append(connected)
         return protocol
 
 
 def _within(reach: Reach, host: str, addresses: list[str]) -> list[str]:
+    """Return the addresses of `host` that `reach` allows. Raises `GatewayError` if none is left."""
     if allowed := list(filter(reach.allows, addresses)):
         return allowed
     log.warning("download from this machine refused", host=host)
@@ -316,7 +349,10 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _handshake(host: str, timeout: float) -> dict[str, Any]:
-    """Return the arguments for `start_tls`. Its timeout must not come first, because it looks like a closed connection."""
+    """Return the arguments for `start_tls`.
+
+    Its own timeout is longer than the caller's `timeout`, because its expiry would look like a closed connection.
+    """
     return {"server_hostname": host.strip("[]").rstrip("."), "ssl_handshake_timeout": timeout + 1}
 
 
@@ -335,10 +371,13 @@ def _check_name(host: str, certificate: Mapping[str, Any]) -> None:
 
 class _Protocol(ResponseHandler):
     writer: asyncio.StreamWriter
-    """Would close the connection if it were collected."""
+    """Is referenced only to keep it alive: it would close the connection if it were garbage-collected."""
 
     def is_connected(self) -> bool:
-        """aiohttp asks before it reuses a connection. One from an address that this machine has lost would hang silently."""
+        """Return whether aiohttp may reuse this connection.
+
+        It may not if this machine has lost the connection's source address, because a request would then hang silently.
+        """
         source = self.writer.get_extra_info("sockname")
         return super().is_connected() and source is not None and _can_send_from(source)
 
@@ -351,7 +390,10 @@ def _can_send_from(source: tuple[Any, ...]) -> bool:
 
 @lru_cache(maxsize=16)
 def _can_bind(address: tuple[Any, ...], _second: int) -> bool:
-    """Try an address at most once per second, because a folder reuses a connection for each of its files."""
+    """Return whether this machine has the IP address. `_second` is the current second, and so limits the caching to that.
+
+    The answer is cached because the download of a folder reuses a connection for each of its files.
+    """
     try:
         with socket.socket(_family(address[0]), socket.SOCK_DGRAM) as probe:
             probe.bind(address)
@@ -370,7 +412,7 @@ class _Connector(aiohttp.TCPConnector):
     async def _create_connection(
         self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
     ) -> ResponseHandler:
-        """aiohttp documents this method for subclasses."""
+        """Open a new connection with the address check. aiohttp documents this method as one for subclasses to override."""
         return await self._network.connect(req, self._proxy, self._reach, timeout)
 
 
@@ -379,7 +421,7 @@ def _create_client(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
         connector=connector,
         request_class=LenientRequest,
         response_class=LenientResponse,
-        cookie_jar=aiohttp.DummyCookieJar(),  # each download has its own
+        cookie_jar=aiohttp.DummyCookieJar(),  # Each download keeps its own cookies.
         auto_decompress=False,
         max_line_size=MAX_HEAD_BYTES,
         max_field_size=MAX_HEAD_BYTES,
@@ -388,15 +430,19 @@ def _create_client(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
 
 
 def _create_tls_context(ca_file: Path | None, check_certificate: bool) -> ssl.SSLContext:
-    """Trust the system's certificates, and Mozilla's for systems that have none. Accept the servers that curl accepts."""
+    """Return a TLS context that accepts the same servers as curl.
+
+    It trusts the system's certificates, Mozilla's for systems that have none, and those in `ca_file`.
+    """
     context = ssl.create_default_context()
     context.load_verify_locations(certifi.where())
-    for bundle in () if os.environ.get("SSL_CERT_FILE") else SYSTEM_CA_BUNDLES:
-        with contextlib.suppress(OSError):
-            context.load_verify_locations(bundle)
+    if not os.environ.get("SSL_CERT_FILE"):
+        for bundle in SYSTEM_CA_BUNDLES:
+            with contextlib.suppress(OSError):
+                context.load_verify_locations(bundle)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is enough
-    context.set_ciphers("DEFAULT")  # Python's list lacks those of older servers
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # Trusting an intermediate CA is enough.
+    context.set_ciphers("DEFAULT")  # Python's own list lacks the ciphers of older servers.
     context.set_alpn_protocols(["http/1.1"])
     if not check_certificate:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

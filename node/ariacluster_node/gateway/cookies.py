@@ -1,4 +1,4 @@
-"""The cookies of one download. Sections are those of RFC 6265.
+"""Keep the cookies that servers set during a download. Section numbers refer to RFC 6265.
 
 The jars of aiohttp and of the standard library change or drop cookies that browsers return, and take quadratic time for paths.
 """
@@ -17,40 +17,44 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of
 
 MAX_COOKIES = 300
-"""Each request looks at all of them. Browsers keep fewer than 200 for a site."""
+"""The most cookies that a download keeps, because each request looks at all of them. Browsers keep fewer than 200 for a
+site."""
 
 MAX_COOKIE_CHARS = 8192
-"""Twice the limit of browsers."""
+"""The longest Set-Cookie header that is accepted: twice the limit of browsers."""
 
 MAX_GROUPS = 16
-"""Groups whose cookies are kept. One that has lost them logs in again."""
+"""The most groups whose cookies are kept. A group whose cookies were dropped logs in again."""
 
 _SESSION_OPTIONS = LOGIN_OPTIONS | ROUTE_OPTIONS | {"header"}
 
 
 class _Cookie(NamedTuple):
-    """`expires` in seconds since the epoch."""
+    """The value of a stored cookie, and the conditions for sending it."""
 
     value: str
     is_host_only: bool
     is_secure: bool
     expires: float
+    """The time of expiry in seconds since the epoch; infinite for a session cookie."""
 
 
 class Cookies:
-    """`now` is in seconds since the epoch."""
+    """A cookie jar, which is false while it is empty. Its methods take the time `now` in seconds since the epoch."""
 
     def __init__(self) -> None:
         self._cookies: dict[tuple[str, str, str], _Cookie] = {}
-        """By name, domain and path."""
+        """The cookies by name, domain and path."""
 
     def __bool__(self) -> bool:
         return bool(self._cookies)
 
     def store(self, url: URL, fields: Iterable[str], now: float) -> None:
         """Keep the cookies in the Set-Cookie `fields` of the response from `url` (sections 5.2 and 5.3)."""
-        for field in (one for one in fields if len(one) <= MAX_COOKIE_CHARS):
-            # aiohttp can send only UTF-8.
+        for field in fields:
+            if len(field) > MAX_COOKIE_CHARS:
+                continue
+            # Invalid bytes are replaced, because aiohttp can send only UTF-8.
             (name, value), *others = map(_split_pair, field.encode(errors="replace").decode().split(";"))
             attributes = {key.lower(): text.strip('"') for key, text in others}
             host, domain = url.raw_host or "", attributes.get("domain", "").removeprefix(".").lower()
@@ -58,7 +62,8 @@ class Cookies:
                 path = url.raw_path.rpartition("/")[0] or "/"
             key = name, domain or host, path
             has_room = key in self._cookies or len(self._cookies) < MAX_COOKIES
-            if name and has_room and (domain in ("", host) or ("." in domain and _is_below(host, domain))):
+            may_set_domain = domain in ("", host) or ("." in domain and _is_subdomain(host, domain))
+            if name and has_room and may_set_domain:
                 self._cookies[key] = _Cookie(value, not domain, "secure" in attributes, _expiry(attributes, now))
 
     def pairs_for(self, url: URL, now: float) -> list[str]:
@@ -67,7 +72,7 @@ class Cookies:
         return [
             f"{name}={cookie.value}"
             for (name, domain, path), cookie in sorted(self._cookies.items(), key=lambda item: -len(item[0][2]))
-            if host == domain or (not cookie.is_host_only and _is_below(host, domain))
+            if host == domain or (not cookie.is_host_only and _is_subdomain(host, domain))
             if wanted.startswith(f"{path.removesuffix('/')}/")
             if now < cookie.expires and (url.scheme == "https" or not cookie.is_secure)
         ]
@@ -76,18 +81,21 @@ class Cookies:
 class GroupCookies:
     """The cookies that the listing of a folder and the downloads of its files share, so that they log in only once.
 
-    They are kept by link, secrets and route. So only a request that could log in by itself gets them.
+    They are kept by the group's links, secrets and proxy options. So only a request that could log in by itself gets them.
     """
 
     def __init__(self) -> None:
         self._by_request: dict[str, Cookies] = {}
 
     def of(self, group: TaskSpec) -> Cookies:
-        """Return the cookies of a group whose secrets are decrypted."""
+        """Return the cookie jar of a group, which may be new. The secrets in `group` must be decrypted."""
         return self._keep(group, self._by_request.get(_key_of(group)))
 
     def renew(self, group: TaskSpec) -> Cookies:
-        """Start without cookies, because those of an earlier listing may belong to a session that has ended."""
+        """Give a group an empty cookie jar and return it.
+
+        The cookies of an earlier listing may be those of an expired login.
+        """
         return self._keep(group, None)
 
     def _keep(self, group: TaskSpec, known: Cookies | None) -> Cookies:
@@ -100,7 +108,7 @@ class GroupCookies:
 
 
 def _key_of(group: TaskSpec) -> str:
-    options = sorted(item for item in group.options.items() if item[0] in _SESSION_OPTIONS)
+    options = sorted((name, value) for name, value in group.options.items() if name in _SESSION_OPTIONS)
     return repr((group.urls, group.headers, options))
 
 
@@ -109,7 +117,7 @@ def _split_pair(text: str) -> tuple[str, str]:
     return name.strip(), value.strip()
 
 
-def _is_below(host: str, domain: str) -> bool:
+def _is_subdomain(host: str, domain: str) -> bool:
     return host.endswith(f".{domain}") and not ip_of(host)
 
 

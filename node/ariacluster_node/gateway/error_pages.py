@@ -1,5 +1,7 @@
-"""Detect web pages that servers send with status 200 instead of a file: login pages, captive portals, expired links,
-download limits, consent pages."""
+"""Detect web pages that servers send with status 200 instead of a file.
+
+Examples are login pages, captive portals, expired links, download limits and consent pages.
+"""
 
 import html
 import re
@@ -10,15 +12,15 @@ from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary
 from ariacluster.domain.url_parser import Url, split
 
 PAGE_BYTES = 1_000_000
-"""A larger response is such a page only if it says that it is HTML, and looks like it."""
+"""The size from which a response counts as an error page only if it is labeled as HTML and looks like HTML."""
 
 MESSAGE_BYTES = 1_024
-"""A larger response without tags is a file, not a message."""
+"""The largest response without HTML tags that may be an error message. A larger one is a file."""
 
 MAX_TEXT_CHARS = 120
 
 INDEX_BYTES = 32_768
-"""The part of a page that shows whether it is the index of a folder."""
+"""The number of a page's first bytes that are searched for signs that it is the index of a folder."""
 
 HTML = frozenset({"text/html", "application/xhtml+xml"})
 OTHER_TEXT = frozenset({"application/json", "application/problem+json", "application/xml", "text/plain", "text/xml"})
@@ -32,7 +34,8 @@ _TEXT_EXTENSIONS = frozenset(
         "pub", "py", "sh", "sha1", "sha256", "sha512", "sql", "srt", "svg", "toml", "tsv", "txt", "vtt", "xml", "yaml", "yml",
     }
 )  # fmt: skip
-"""Such a file may well be one line of text, and scripts label all that they send as HTML."""
+"""Extensions of text files. Such a file is no error message just because it is short and labeled as HTML: it may well be one
+line, and scripts label all that they send as HTML."""
 
 _TAG = (
     rb"<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style"
@@ -41,7 +44,8 @@ _TAG = (
 _HTML = re.compile(rb"(?:\xef\xbb\xbf)?\s*(?:<\?xml[^>]*>\s*)?(?:<!--.*?-->\s*)*+" + _TAG, re.I | re.S)
 
 _SOME_HTML = re.compile(rb"\A\s*+(?:<!--|\Z)|" + _TAG, re.I)
-"""Enough if the server calls it HTML, except for subtitles, XML and other text that may have the same tags."""
+"""Matches weak signs of HTML, such as a tag anywhere. They suffice if the server labels the response as HTML, except for
+subtitles, XML and other text that may have the same tags."""
 
 _API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\s*:|(?:<\?xml[^>]*>\s*)?<Error>)')
 """The start of an error message in JSON, or in the XML of S3-compatible servers."""
@@ -49,13 +53,14 @@ _API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\
 _REFUSAL = re.compile(
     rb"unauthori[sz]ed|forbidden|access ?denied|authenticat|logged.in|log.?in required|invalid.token", re.I
 )
-"""Makes such a message an error even if the link may lead to any answer of an API."""
+"""Matches words that deny access. They mark an API's message as an error even if the link may lead to any answer of an API."""
 
 _FILE_CONTENT = re.compile(rb"[\0-\x08\x0e-\x1a]|%PDF-")
-"""Not in any page. Readers of PDF skip what a script has printed before the file."""
+"""Matches bytes that no web page contains: control characters, or the signature of a PDF. That signature may be anywhere,
+because PDF readers skip what a script has printed before it."""
 
 _OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
-"""Many web apps export HTML as .xls or .doc, and Office opens it."""
+"""Matches HTML that is a real document: many web apps export HTML as .xls or .doc, and Office opens it."""
 
 _INDEX = re.compile(
     rb"""<(?:title|h1)[^<>]{0,99}>\s*+(?:Index\ of|Directory\ listing\ (?:for|of)|Listing\ directory)\ /  # most servers
@@ -67,7 +72,7 @@ _INDEX = re.compile(
     re.I | re.X,
 )
 _JSON_INDEX = re.compile(rb'\s*+\[\s*+\{ ?"name":"(?:[^"\\]|\\.)*+",(?: "type":"\w+", "mtime"|"size":\d+,"url":"\./)')
-"""The first entry, as nginx and Caddy write it."""
+"""Matches the first entry of a folder's index in JSON, as nginx and Caddy write it."""
 
 _TITLE = re.compile(r"<title[^<>]*>([^<]+)", re.I)
 _MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1|\Z)[^<>]*>?|<[^<>]*>?", re.I | re.S)
@@ -77,9 +82,10 @@ _SENTENCE_END = re.compile(r"(?<=[.!?]) ")
 def is_page(
     name: str, media_type: str, size: int, head: bytes, *, expected_size: int = 0, is_named: bool = False
 ) -> bool:
-    """Return whether a response that starts with `head` is a page instead of the file `name`.
+    """Return whether a response that starts with `head` is an error page instead of the file `name`.
 
-    Sizes in bytes, 0 if unknown. `is_named`: the name is the one in the response, so the server knows what it sends.
+    Sizes are in bytes, 0 if unknown. `is_named` says that the response itself gives this name, so the server knows what it
+    sends.
     """
     head, extension = _as_utf8(head, media_type)[:MESSAGE_BYTES], extension_of(name)
     if not head or _FILE_CONTENT.search(head):
@@ -102,10 +108,12 @@ def is_page(
 
 
 def begins_with_tag(head: bytes) -> bool:
+    """Return whether a response begins with an HTML tag, apart from whitespace, comments and an XML declaration."""
     return _HTML.match(head[:MESSAGE_BYTES]) is not None
 
 
 def names_page(name: str) -> bool:
+    """Return whether a file name is that of a web page or a server's script, such as `index.html` or `get.php`."""
     return ".htm" in name.lower() or extension_of(name) in _PAGE_EXTENSIONS - {""}
 
 
@@ -121,9 +129,11 @@ def may_be_page(size: int, head: bytes) -> bool:
     return size < PAGE_BYTES and not _FILE_CONTENT.search(head)
 
 
-def replaces(name: str, expected_size: int, media_type: str, size: int, *, redirected: bool = False) -> bool:
-    """Return whether a response is a page or placeholder instead of a file that is partly downloaded. Sizes in bytes, 0 if
-    unknown."""
+def is_placeholder(name: str, expected_size: int, media_type: str, size: int, *, redirected: bool = False) -> bool:
+    """Return whether a response is an error page or placeholder instead of a file that is partly downloaded.
+
+    `expected_size` is the file's size and `size` that of the response, in bytes; 0 if unknown.
+    """
     if size and size == expected_size:
         return False  # some servers label every file as HTML
     has_shrunk = 0 < size < expected_size // 10
@@ -161,6 +171,7 @@ def decode_page(data: bytes) -> str:
 
 
 def _as_utf8(head: bytes, media_type: str) -> bytes:
+    """Convert the start of an HTML page from UTF-16 to UTF-8. Return any other bytes unchanged."""
     is_wide = media_type in HTML and head.startswith((b"\xff\xfe<\0", b"\xfe\xff\0<"))
     return head.decode("utf-16", errors="replace").encode() if is_wide else head
 
@@ -170,10 +181,13 @@ def _as_utf8(head: bytes, media_type: str) -> bytes:
 # page's form tell the difference, mostly without depending on its language.
 
 MAX_FORM_TEXT_CHARS = 1_500
-"""A page with more text has content of its own, such as an article with a login form in its sidebar."""
+"""The most text that a mere login or consent form has. A page with more has content of its own, such as an article with a login
+form in its sidebar."""
 
 
 class Obstacle(Enum):
+    """The action that a web page demands from a person before its server sends the file."""
+
     LOGIN = "login"
     CONFIRMATION = "confirmation"
     """A captcha, terms to accept, or another button to press."""
@@ -215,7 +229,10 @@ _DOWNLOAD_LINK = re.compile(r"(?:download|attachment)s?(?:\.\w{2,4})?[/?=&].|.[=
 
 
 def find_obstacle(link: str, address: str, page: str) -> Obstacle | None:
-    """Return what the HTML `page` asks for; None if it may be what the user wants. `address`: where `link` has led."""
+    """Return whether the HTML `page` asks for a login or a confirmation; None if it may be the page that the user wants.
+
+    `address` is the URL to which `link` has redirected.
+    """
     asked, reached = split(link), split(address)
     if _obstacle_at("/" + asked.path.rstrip("/").rpartition("/")[2]):
         return None  # The user has asked for the login page itself.
@@ -234,7 +251,10 @@ def find_obstacle(link: str, address: str, page: str) -> Obstacle | None:
 
 
 def _obstacle_after_redirect(asked: Url, reached: Url, page: str, has_little_text: bool) -> Obstacle | None:
-    """Two of three signs are enough: the address has the name of an obstacle, it leads back to the link, the page is a form."""
+    """Return whether the page to which a link has redirected asks for a login or a confirmation; else None.
+
+    Two of three signs are enough: its URL has a word such as `login`, its query leads back to the link, the page is a form.
+    """
     if _SINGLE_SIGN_ON.search(reached.query):
         return Obstacle.LOGIN
     new_host = reached.host if reached.host != asked.host else ""
@@ -258,7 +278,7 @@ def _is_link_to_page(url: Url) -> bool:
 
 
 def _obstacle_in(page: str) -> Obstacle | None:
-    """Return what a page that is a form asks for."""
+    """Return whether a page with little text asks for a login or a confirmation, by its fields and its title; else None."""
     title = _title_of(page)
     if _LOGIN_FIELD.search(page) or _LOGIN_TITLE.search(title):
         return Obstacle.LOGIN
@@ -271,14 +291,17 @@ def _obstacle_in(page: str) -> Obstacle | None:
 
 
 def _obstacle_at(address: str) -> Obstacle | None:
-    """Return the obstacle that a host or path is named after."""
+    """Return the obstacle that a host or path is named after, such as `/login` or `/captcha`; else None."""
     if _CONFIRMATION_ADDRESS.search(address):
         return Obstacle.CONFIRMATION
     return Obstacle.LOGIN if _LOGIN_ADDRESS.search(address) else None
 
 
 def _place_of(url: Url) -> str:
-    """Return the path, without the slash that a server may add. A page stays the same under HTTPS or `www`."""
+    """Return the part of a URL that tells whether a redirect has led to another page: the path, or the host for a home page.
+
+    A trailing slash, HTTPS and `www` make no difference.
+    """
     return url.path.rstrip("/") or url.host.removeprefix("www.")
 
 

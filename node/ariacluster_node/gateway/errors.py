@@ -2,6 +2,7 @@
 
 import os
 import ssl
+from typing import NamedTuple
 
 import aiohttp
 
@@ -12,25 +13,40 @@ from ariacluster_node.gateway.proxy_handshakes import TunnelRefused
 from ariacluster_node.state import retry
 
 GIVE_UP = 599
-"""A status after which aria2 doesn't ask the address again."""
+"""A made-up HTTP status for aria2, after which aria2 doesn't request that address again."""
 
 TRY_AGAIN = 0
-"""In place of a status: close aria2's connection. It then asks again at once, up to `max-tries` times."""
+"""A value in place of an HTTP status, which makes the gateway close aria2's connection without a response. aria2 then repeats
+the request at once, up to `max-tries` times."""
 
 _BUSY = FailureKind.THROTTLED
 
+
+class _Meaning(NamedTuple):
+    """The failure that an HTTP status stands for."""
+
+    code: int
+    kind: FailureKind
+    reason: str
+    """The code of the message for users."""
+
+
+_GATEWAY_FAILED = _Meaning(retry.BAD_RESPONSE, _BUSY, "failure.gateway")
+
 _BY_STATUS = {
-    401: (retry.LOGIN_FAILED, FailureKind.LINK, "failure.login"),
-    403: (retry.BAD_RESPONSE, FailureKind.LINK, "failure.refused_link"),
-    404: (retry.NOT_FOUND, FailureKind.LINK, "failure.not_found"),
-    410: (retry.BAD_RESPONSE, FailureKind.LINK, "failure.deleted"),
-    416: (retry.CANNOT_RESUME, FailureKind.ORIGIN, "failure.no_resume"),
-    429: (retry.BAD_RESPONSE, _BUSY, "failure.throttled"),
-    502: (retry.OVERLOADED, _BUSY, "failure.gateway"),
-    503: (retry.OVERLOADED, _BUSY, "failure.overloaded"),
-    504: (retry.OVERLOADED, _BUSY, "failure.gateway"),
-} | dict.fromkeys((521, 522, 523, 524), (retry.BAD_RESPONSE, _BUSY, "failure.gateway"))
-"""The codes are those that aria2 has for these statuses, because its clients know them."""
+    401: _Meaning(retry.LOGIN_FAILED, FailureKind.LINK, "failure.login"),
+    403: _Meaning(retry.BAD_RESPONSE, FailureKind.LINK, "failure.refused_link"),
+    404: _Meaning(retry.NOT_FOUND, FailureKind.LINK, "failure.not_found"),
+    410: _Meaning(retry.BAD_RESPONSE, FailureKind.LINK, "failure.deleted"),
+    416: _Meaning(retry.CANNOT_RESUME, FailureKind.ORIGIN, "failure.no_resume"),
+    429: _Meaning(retry.BAD_RESPONSE, _BUSY, "failure.throttled"),
+    502: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
+    503: _Meaning(retry.OVERLOADED, _BUSY, "failure.overloaded"),
+    504: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
+} | dict.fromkeys((521, 522, 523, 524), _GATEWAY_FAILED)
+"""The failure for each HTTP status. The error codes are those that aria2 uses, because aria2's clients know them."""
+
+_OTHER_STATUS = _Meaning(retry.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected")
 
 _BY_HUB_CODE = {
     "GatedRepo": "failure.hub_gated",
@@ -38,7 +54,7 @@ _BY_HUB_CODE = {
     "RevisionNotFound": "failure.hub_revision",
     "EntryNotFound": "failure.hub_path",
 }
-"""By the header `X-Error-Code` of Hugging Face."""
+"""The message for each value of Hugging Face's header `X-Error-Code`."""
 
 _SERVER_IS_DOWN = frozenset({502, 503, 504, 3, 4, 5, 6})
 """Replies of a proxy that can't reach the server: HTTP statuses, and those of RFC 1928, section 6."""
@@ -53,23 +69,27 @@ LIBRARY_ERRORS = (aiohttp.ClientError, OSError, ValueError, EOFError)
 
 
 class GatewayError(Exception):
-    """A request has failed. `code`: see `retry.CAUSES`. `message`: for users. `status`: what aria2 gets. `retry_after`: ms
-    that the server asks to wait. `is_redirected`: it happened after a redirect."""
+    """A failed request to a server or a proxy."""
 
     def __init__(
         self, code: int, message: str, *, kind: FailureKind | None = None, status: int = GIVE_UP, retry_after: int = 0
     ) -> None:
         super().__init__(message)
         self.code = code
+        """The error code, which is a key of `retry.CAUSES`."""
         self.message = message
+        """The message for users."""
         self.kind = kind or retry.CAUSES[code].kind
         self.status = status
+        """The HTTP status that aria2 gets: the server's own, `GIVE_UP` or `TRY_AGAIN`."""
         self.retry_after = retry_after
+        """The time that the server asks to wait before the next request, in ms; 0 if it doesn't."""
         self.is_redirected = False
+        """Whether the request failed at the target of a redirect, and not at the link itself."""
 
 
 class Redirected(GatewayError):
-    """The link leads to `url`, for which aria2 needs no gateway: FTP, SFTP or a magnet link."""
+    """A link has redirected to `url`, which aria2 must download itself, because it is an FTP, SFTP or magnet link."""
 
     def __init__(self, url: str) -> None:
         super().__init__(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=url.partition(":")[0]))
@@ -77,7 +97,10 @@ class Redirected(GatewayError):
 
 
 class UnconfirmedMirror(GatewayError):
-    """A mirror may have another version than the partial file, and no other mirror can tell. It can deliver the whole file."""
+    """A new mirror can't continue the partial file, because no known mirror confirms that it has the same version.
+
+    The new mirror works, so it can deliver the whole file if the download starts over.
+    """
 
     def __init__(self, host: str) -> None:
         super().__init__(retry.CANNOT_RESUME, message("failure.unconfirmed_mirror", host=host))
@@ -87,7 +110,7 @@ def status_error(status: int, host: str, retry_after: int, hub_code: str = "") -
     """Return the error for a status that is neither a success nor a redirect. `retry_after` in ms."""
     # Some sites answer 403 when their rate limit is used up, and 202 while they prepare a file.
     meaning = 429 if status in (202, 403) and retry_after else status
-    code, kind, reason = _BY_STATUS.get(meaning, (retry.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected"))
+    code, kind, reason = _BY_STATUS.get(meaning, _OTHER_STATUS)
     text = message("failure.status", error=_BY_HUB_CODE.get(hub_code, reason), host=host, status=str(status))
     return GatewayError(code, text, kind=kind, status=status if status >= 400 else GIVE_UP, retry_after=retry_after)
 
@@ -116,10 +139,10 @@ def tunnel_error(error: BaseException, host: str, proxy: Proxy) -> GatewayError:
 
 
 def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> GatewayError:
-    """Return one of `LIBRARY_ERRORS` as a `GatewayError`. `host`: the server of the request, as users know it.
+    """Convert an error of the network libraries (`LIBRARY_ERRORS`) to a `GatewayError` that names the server `host`.
 
-    With a `proxy`, either may be at fault, so both are named.
-    The texts of the libraries are not used, because they may contain the secrets of a link.
+    With a `proxy`, either may be at fault, so both are named. The texts of the libraries are not used, because they may contain
+    the secrets of a link.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         code, status = retry.UNTRUSTED_CERTIFICATE, GIVE_UP
@@ -129,8 +152,10 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
         code, status = retry.TLS_MISMATCH, GIVE_UP
     elif isinstance(error, aiohttp.ClientResponseError | ValueError):
         code, status = retry.BAD_RESPONSE, GIVE_UP
+    elif isinstance(error, TimeoutError):
+        code, status = retry.TIMEOUT, TRY_AGAIN
     else:
-        code, status = retry.TIMEOUT if isinstance(error, TimeoutError) else retry.UNKNOWN_ERROR, TRY_AGAIN
+        code, status = retry.UNKNOWN_ERROR, TRY_AGAIN
     failure = host_error(code, host, error, status=status)
     if proxy:
         failure.message = message(
@@ -140,7 +165,7 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
 
 
 def host_error(code: int, host: str, cause: BaseException, *, status: int = GIVE_UP) -> GatewayError:
-    """Return the usual error of a code, with the server's name and the system's reason."""
+    """Return a `GatewayError` with the standard message of `code`, the server's name, and the system's reason for `cause`."""
     text = message("failure.at_host", error=retry.CAUSES[code].message, host=host, detail=_detail(cause))
     return GatewayError(code, text, status=status)
 
@@ -150,7 +175,7 @@ def _name_of(proxy: Proxy) -> str:
 
 
 def _detail(error: BaseException) -> str:
-    """Return the reason in the words of the system or of OpenSSL; else a message."""
+    """Return the reason for an error in the words of the system or of OpenSSL, or else as the code of a message."""
     if isinstance(error, ssl.SSLError):
         words = getattr(error, "verify_message", "") or getattr(error, "reason", "") or "TLS"
         return words.replace("_", " ").lower() if words.isupper() else words

@@ -12,20 +12,21 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state import retry
 
 MAX_REPLY_BYTES = 64 * 1024
-"""aria2's own limit."""
+"""The longest reply of an FTP server that is accepted, as in aria2."""
 
 MAX_TEXT_CHARS = 200
 
 _PORT = re.compile(rb"\|{3}([0-9]{1,5})\||(?:[0-9]{1,3}, ?){4}([0-9]{1,3}), ?([0-9]{1,3})")
 
-# Servers don't agree on the codes for these two refusals. Many use that of a wrong password.
+# "Too many connections" and "TLS required" are recognized by their text, because many servers give them the code of a wrong
+# password.
 _BUSY = re.compile(r"too many|\bmax(?:imum)?\b|\blimit|again later|\bbusy\b", re.IGNORECASE)
 _TLS = re.compile(r"\b(?:TLS|SSL|FTPE?S|AUTH|encrypt\w*|secure|clear ?text)\b", re.IGNORECASE)
 _DEMAND = re.compile(r"\b(?:require[ds]|must)\b", re.IGNORECASE)
 
 
 class FtpReply(NamedTuple):
-    """A reply with all its lines."""
+    """One reply of an FTP server: its three-digit code, and the raw bytes of all its lines."""
 
     code: int
     data: bytes
@@ -39,13 +40,13 @@ class FtpReply(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes in a reply to SIZE (RFC 3659, section 4), or 0."""
+        """The file size in a reply to SIZE (RFC 3659, section 4), or 0."""
         found = re.match(rb"213 +([0-9]{1,19})\s", self.data)
         return int(found[1]) if found else 0
 
     @property
     def http_date(self) -> str:
-        """The time in a reply to MDTM (RFC 3659, section 3), or empty."""
+        """The modification time in a reply to MDTM (RFC 3659, section 3) as an HTTP date, or empty."""
         with contextlib.suppress(ValueError):
             if found := re.match(rb"213 +([0-9]{14})", self.data):
                 time = datetime.strptime(found[1].decode(), "%Y%m%d%H%M%S").replace(tzinfo=UTC)
@@ -70,14 +71,16 @@ async def read_reply(reader: asyncio.StreamReader) -> FtpReply:
 def error_of(
     reply: FtpReply, verb: bytes, argument: bytes, host: str, *, has_served: bool = False
 ) -> GatewayError | None:
-    """Return the error in the reply to a command; None if aria2 can go on. The greeting has no `verb`.
+    """Return the error in the reply to an FTP command; None if aria2 can go on. For the server's greeting, `verb` is empty.
 
-    `has_served`: the login has worked before, so the server refuses only a further connection.
+    `has_served` says that the login has worked before, so a refused login only means one connection too many.
     """
-    if reply.code != 332 and (reply.code < 400 or (verb in (b"SIZE", b"MDTM", b"REST") and reply.code != 421)):
+    is_success = reply.code < 400 and reply.code != 332  # 332 asks for an account, which aria2 can't give.
+    is_optional = verb in (b"SIZE", b"MDTM", b"REST") and reply.code not in (332, 421)  # 421 ends the connection.
+    if is_success or is_optional:
         return None
     lines = re.sub(rb"(?m)^[0-9]{3}[ -]", b"", reply.data)
-    # The server may repeat the argument: a password, or a file name with one of the words below.
+    # The reply may repeat the command's argument: a password, or a file name with a word such as "busy" that would mislead.
     words = _masked(lines, argument) if argument else lines
     meaning = words.decode(errors="replace")
     is_login = verb in (b"", b"USER", b"PASS")
@@ -100,5 +103,5 @@ def error_of(
 
 def _masked(text: bytes, phrase: bytes) -> bytes:
     """Replace the phrase by asterisks, unless it is only part of a word."""
-    text, phrase = (re.sub(rb"\w+", b"\0\\g<0>\0", one) for one in (text, phrase))
+    text, phrase = (re.sub(rb"\w+", b"\0\\g<0>\0", part) for part in (text, phrase))
     return text.replace(phrase, b"***").replace(b"\0", b"")

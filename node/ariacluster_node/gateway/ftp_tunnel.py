@@ -1,6 +1,7 @@
-"""Connect aria2 to an FTP or SFTP server. It speaks these protocols itself; the tunnel checks the address and uses the proxy.
+"""Connect aria2 to an FTP or SFTP server through a tunnel, which checks the address and uses the proxy.
 
-On an FTP control connection, the tunnel also checks the file's version before each transfer, and notes why the server refuses.
+aria2 speaks these protocols itself. On an FTP control connection, the tunnel also checks the file's version before each
+transfer, and notes why the server refuses.
 """
 
 import asyncio
@@ -23,8 +24,9 @@ CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
 _PADDED_CONNECTED = (CONNECTED[:-2] + b"Padding: %b\r\n" % (b"." * 8160) + b"Padding: ").ljust(
     16_380, b"."
 ) + b"\r\n\r\n"
-"""aria2 reads 16 KiB at a time, and drops the bytes that follow a proxy's response. FTP and SSH servers speak first, so their
-greeting would be lost unless the response fills one read exactly. aria2 accepts 8 KiB in each header."""
+"""The response to aria2's CONNECT, padded to exactly 16 KiB. aria2 reads that much at a time, and drops the bytes that follow a
+proxy's response. FTP and SSH servers speak first, so their greeting would be lost otherwise. aria2 accepts 8 KiB in each
+header."""
 
 _BLOCK_BYTES = 256 * 1024
 
@@ -32,11 +34,14 @@ _BLOCK_BYTES = 256 * 1024
 async def run_tunnel(
     download: GatewayDownload, server: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Copy bytes between aria2 and `server` (`host:port`) until one of them closes. Raises `GatewayError` before that."""
+    """Copy bytes between aria2 and `server` (`host:port`) until one of them closes.
+
+    Raises `GatewayError` if the tunnel can't be opened.
+    """
     session, target = download.session, split(f"ftp://{server}")
     address = target.host, target.port
     transfer = download.ftp_transfers.get(address)
-    # aria2 may learn of further servers after it has got the login: those in the torrent of a Metalink.
+    # aria2 sends its login to any server, and may find servers that the node hasn't checked in the torrent of a Metalink.
     is_trusted = transfer or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
     if download.has_ftp_login and not is_trusted:
         raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
@@ -60,7 +65,7 @@ async def run_tunnel(
                 requests = group.create_task(_copy(reader, server_writer))
                 await _copy(server_reader, writer)
                 requests.cancel()
-            server_writer.close()  # some servers send their last reply only after this
+            server_writer.close()  # Some servers send their last reply only once the data connection is closed.
             if transfer and not await transfer.is_safe_to_end:
                 _reset_on_close(writer)
     finally:
@@ -68,7 +73,7 @@ async def run_tunnel(
 
 
 class _ControlConnection:
-    """Passes on one command of aria2 at a time, and sends commands of its own in between."""
+    """An FTP control connection that passes on aria2's commands one at a time, and adds commands of its own in between."""
 
     def __init__(
         self,
@@ -89,7 +94,8 @@ class _ControlConnection:
         """Serve aria2 until it hangs up, or the server refuses or fails. aria2 uses a connection for one transfer."""
         errors, has_served = self._download.ftp_errors, self._download.ftp_servers
         try:
-            while (reply := await self._receive()).code < 200:  # "ready in some minutes"
+            # Skip preliminary replies, such as "ready in 2 minutes".
+            while (reply := await self._receive()).code < 200:
                 pass
             verb = argument = b""
             while (error := error_of(reply, verb, argument, self._host, has_served=has_served[self._address])) is None:
@@ -104,16 +110,16 @@ class _ControlConnection:
                 reply = await self._answer(verb, argument, command)
             errors[self._address] = error
             writer.write(reply.data)
-            await reader.read()  # aria2 hangs up. If the tunnel did, aria2 would try again at once.
+            await reader.read()  # Wait for aria2 to hang up. If the tunnel hung up first, aria2 would retry at once.
         except GatewayError as error:
             errors[self._address] = error
         finally:
             self._report(is_safe=False)
 
     async def _await_transfer(self, writer: asyncio.StreamWriter) -> None:
-        """Report when the data connection may end, and pass on the remaining replies.
+        """Tell the data connection when it may end normally, and pass the server's remaining replies on to aria2.
 
-        Without the file's size, only the last reply tells whether the data is complete. aria2 doesn't wait for it.
+        Without the file's size, only the last reply tells whether the data is complete, and aria2 doesn't wait for that reply.
         """
         if not self._size:
             reply = await self._receive(timeout=False)
@@ -124,20 +130,21 @@ class _ControlConnection:
         await _copy(self._reader, writer)
 
     def _report(self, *, is_safe: bool) -> None:
+        """Tell the data connection whether it may end normally, or must be reset. Only the first call counts."""
         if not self._is_safe_to_end.done():
             self._is_safe_to_end.set_result(is_safe)
 
     async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
         if verb == b"PASV":
             return await self._enter_passive_mode()
-        if verb == b"REST":  # aria2 always sends it, and nothing may come between it and RETR
+        if verb == b"REST":  # aria2 always sends REST, and no command may come between REST and RETR.
             await self._check_version()
         reply = await self._send(command)
         if verb == b"CWD":
             self._folders.append(argument)
         elif verb == b"SIZE" and reply.code != 421:
             self._name, self._size = argument, reply.size
-            await self._check_version()  # with another size, aria2 would give up before REST
+            await self._check_version()  # If the size has changed, aria2 would give up before it sends REST.
         return reply
 
     async def _check_version(self) -> None:
@@ -145,11 +152,14 @@ class _ControlConnection:
             date = (await self._send(b"MDTM %b\r\n" % self._name)).http_date
             return Version(size=self._size, last_modified=date, date=self._download.session.clock.now())
 
-        # aria2 changes to the home folder first.
+        # aria2's first CWD goes to the home folder, which is not part of the link's path.
         await self._download.check_ftp_file(self._address, (*self._folders[1:], self._name), fetch_version)
 
     async def _enter_passive_mode(self) -> FtpReply:
-        """Behind a proxy, aria2 knows only PASV, which doesn't work with IPv6. It ignores the address in the reply."""
+        """Ask the server for a data port with PASV or else EPSV, and return a reply to PASV for aria2.
+
+        Behind a proxy, aria2 knows only PASV, which doesn't work with IPv6. It ignores the IP address in the reply.
+        """
         refusal = await self._send(b"PASV\r\n")
         if not (port := refusal.port or (refusal.code != 421 and (await self._send(b"EPSV\r\n")).port)):
             return refusal

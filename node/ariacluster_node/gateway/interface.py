@@ -13,15 +13,15 @@ MAX_SMALL_BYTES = 4 << 20
 
 
 class SmallFile(NamedTuple):
-    """A whole file that has the size and the checksum of its entry."""
+    """A completely downloaded small file, which has the size and the checksum that its listing gives."""
 
     data: bytes
     validator: str = ""
     """The ETag or Last-Modified of the response, as in `Task.validator`."""
     modified: int = 0
-    """The time to give the file, in ns since the epoch; 0 for the current one."""
+    """The modification time to give the file, in ns since the epoch; 0 for the current time."""
     is_relayed: bool = False
-    """Another node has fetched it, and has counted its bytes."""
+    """Whether another node has fetched the file, and so has counted its bytes as traffic."""
 
 
 class ClientRequest(NamedTuple):
@@ -29,22 +29,22 @@ class ClientRequest(NamedTuple):
 
     task_id: str
     spec: TaskSpec
-    """With decrypted secrets. Its headers, options and logins go only to the servers of its `urls`."""
+    """The group's request, with decrypted secrets. Its headers, options and logins go only to the servers of its `urls`."""
     local_servers: tuple[str, ...]
-    """See `Job`."""
+    """The servers on this machine (`host:port`) that the node's owner has allowed for this task."""
     throttle: Throttle
     """Limits the bytes that this node receives."""
     on_received: Callable[[int], None]
-    """Gets the number of bytes whenever some have arrived."""
+    """Is called with the number of bytes whenever some have arrived."""
 
 
 class Connection(Protocol):
     """The right to make one request at a time, from this node or through a relay."""
 
     async def fetch(self, entry: Entry) -> SmallFile | None:
-        """Request the file once. Return None if it is a job for aria2: it is too large, or not served over HTTP.
+        """Request a file once. Return None if aria2 must download it, because it is too large or not served over HTTP.
 
-        Raises `GatewayError`, also if the file contradicts its entry.
+        Raises `GatewayError`, also if the file has another size or checksum than its entry.
         """
 
 
@@ -52,8 +52,8 @@ class SmallFileClient(Protocol):
     """Fetches the files of one group from one server."""
 
     def connection(self) -> AbstractAsyncContextManager[Connection]:
-        """Wait for a free connection. There are 8 at first, and up to 32 while more help, plus those of relays."""
+        """Wait for a free connection. There are 8 at first, and up to 32 if more are faster, plus those of relays."""
 
 
 SmallFileClients = Callable[[ClientRequest], SmallFileClient]
-"""Creates a client. Its connections belong to the node's pool, so it needs no closing."""
+"""Creates the `SmallFileClient` for a group. Its connections belong to the node's pool, so the client needs no closing."""

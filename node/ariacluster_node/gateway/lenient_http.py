@@ -12,16 +12,16 @@ import aiohttp
 from aiohttp.connector import Connection
 
 MAX_HEAD_BYTES = 64 * 1024
-"""More than the headers of any real response."""
+"""The limit for the status line and the headers of a response, which no real response reaches."""
 
 MAX_INTERIM_HEADS = 10
-"""Responses with status 1xx before the real one. Real servers send one or two."""
+"""The most responses with status 1xx that may come before the final one. Real servers send one or two."""
 
 _MAX_FRAMING_BYTES = 8 * 1024
-"""Between two chunks, or after the last one."""
+"""The most bytes between two chunks of a chunked body, or after the last chunk."""
 
 _TLS_BUFFER_BYTES = 32 * 1024
-"""Encrypted bytes that wait while aiohttp doesn't read. asyncio would keep 256 kB."""
+"""The most encrypted bytes that a connection buffers while aiohttp doesn't read. asyncio would keep 256 kB."""
 
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
@@ -36,7 +36,7 @@ _FRAMING = re.compile(
 """The end of a chunk and the size of the next one; or, without a size, the last chunk and the trailers."""
 
 _MALFORMED = b"-"
-"""In place of a head: the parser reports it and closes the connection."""
+"""The bytes that aiohttp's parser gets in place of an unusable response head, so that it fails and closes the connection."""
 
 
 class LenientResponse(aiohttp.ClientResponse):
@@ -55,12 +55,16 @@ class LenientResponse(aiohttp.ClientResponse):
         return block
 
     def connection_lost(self, *, was_reset: bool) -> None:
-        """Save the bytes that were received, which aiohttp drops. A server may close each connection after a few."""
+        """Save the received but unread bytes when the connection breaks, because aiohttp would drop them.
+
+        A server may close each connection after a few bytes, and the download must still make progress.
+        """
         if self.content is not None and not self.content.is_eof():
             self._was_reset = was_reset
             # All closed responses share one exception. Raising it would keep this response alive in its traceback.
             if self.content.exception() is None:
-                with contextlib.suppress(Exception):  # a reader waits, so there are none; or the parser has failed
+                # This fails if a reader already waits for bytes, or the parser has failed.
+                with contextlib.suppress(Exception):
                     self._rest = self.content.read_nowait()
 
 
@@ -80,21 +84,23 @@ class LenientRequest(aiohttp.ClientRequest):
 
 
 class _ResponseFilter(asyncio.Protocol):
-    """Sits between a connection and aiohttp's parser, which gets exactly one response, and a well-formed one.
+    """A layer between a connection and aiohttp's parser, which passes on exactly one response, in well-formed shape.
 
     The parser drops a good response if garbage follows it, and leaves its reader waiting forever after a malformed chunk.
     """
 
     def __init__(self, parser: asyncio.Protocol, transport: asyncio.Transport) -> None:
         self.response: Callable[[], LenientResponse | None] = lambda: None
+        """A weak reference to the response. It is set later, because the filter must be in place before the request is sent."""
         self._parser, self._transport = parser, transport
         self._tls: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
         self._head: bytes | None = b""
+        """The part of the status line and the headers that has arrived; None once they are complete."""
         self._interim_heads = 0
         self._left = 0
-        """Bytes of the body or of the current chunk."""
+        """The number of bytes that are still expected of the body, or of the current chunk."""
         self._framing: bytes | None = None
-        """The bytes since the end of a chunk. None if no chunk follows."""
+        """The bytes that have arrived since the end of the last chunk; None if no further chunk is expected."""
 
     def data_received(self, data: bytes) -> None:
         head, data = (b"", data) if self._head is None else self._read_head(data)
@@ -107,7 +113,7 @@ class _ResponseFilter(asyncio.Protocol):
         if head or body:
             self._parser.data_received(head + body)
         if has_garbage and not self._transport.is_closing():
-            self._transport.abort()  # an unfinished body fails, and no other request gets the connection
+            self._transport.abort()  # This fails an unfinished body, and keeps the connection from being reused.
 
     def _read_head(self, data: bytes) -> tuple[bytes, bytes]:
         """Return the head for the parser, once it is complete, and the bytes after it."""
@@ -141,13 +147,13 @@ class _ResponseFilter(asyncio.Protocol):
             if name == b"transfer-encoding":
                 codings += b"," + value.lower()
             elif name == b"content-length":
-                lengths.update(int(found[1]) if (found := _LENGTH.fullmatch(one)) else -1 for one in value.split(b","))
+                lengths.update(map(_parse_length, value.split(b",")))
             elif name == b"www-authenticate" and (digest := _DIGEST.search(value)):
                 kept.insert(1, name + b": " + digest[1])  # aiohttp reads only the first challenge
             else:
                 kept.append(name + b": " + value)
         if _COMPRESSION.search(codings):
-            return _MALFORMED  # nothing would decode the file
+            return _MALFORMED  # Nothing decodes a compressed transfer coding, so the file would be corrupt.
         if b"chunked" in codings:
             self._framing = b"\n"
             kept.append(b"transfer-encoding: chunked")
@@ -159,7 +165,7 @@ class _ResponseFilter(asyncio.Protocol):
         return b"\r\n".join([*kept, b"\r\n"])
 
     def _read_chunks(self, data: bytes) -> tuple[bytes, bool]:
-        """Return the content as one chunk, and whether garbage follows it (RFC 9112, section 7.1)."""
+        """Return the chunks in `data` as one well-formed chunk, and whether garbage follows (RFC 9112, section 7.1)."""
         parts, at, view = [], 0, memoryview(data)
         while True:
             parts.append(part := view[at : at + self._left])
@@ -171,7 +177,9 @@ class _ResponseFilter(asyncio.Protocol):
         has_garbage = len(rest) > (0 if framing else _MAX_FRAMING_BYTES)
         self._framing = None if framing or has_garbage else rest
         last = b"0\r\n\r\n" if framing else b""
-        return b"".join([b"%x\r\n" % size, *parts, b"\r\n", last]) if size else last, has_garbage
+        if not size:
+            return last, has_garbage
+        return b"".join([b"%x\r\n" % size, *parts, b"\r\n", last]), has_garbage
 
     def eof_received(self) -> bool | None:
         return self._parser.eof_received()
@@ -186,6 +194,12 @@ class _ResponseFilter(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._parser.resume_writing()
+
+
+def _parse_length(text: bytes) -> int:
+    """Return the number in a Content-Length header; -1 if it is malformed."""
+    found = _LENGTH.fullmatch(text)
+    return int(found[1]) if found else -1
 
 
 def _lacks_closure_alert(tls: ssl.SSLObject | None) -> bool:

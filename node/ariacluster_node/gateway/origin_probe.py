@@ -24,7 +24,7 @@ ANSWER_TIMEOUT_S = 5.0
 """Seconds for a whole probe, including redirects."""
 
 MAX_PER_SERVER = 4
-"""Concurrent probes. A thousand links to one server must not look like an attack."""
+"""The most probes that run at once for one server. A thousand links to one server must not look like an attack."""
 
 DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "application/metalink+xml")
 
@@ -33,25 +33,36 @@ TRY_GET = frozenset({403, 404, 405, 501})
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
-    """A file at its origin. `size` in bytes, 0 if unknown. `validator`: see `Version`; empty if there is no usable one.
-    `name`: the one that a download would get."""
+    """The facts that an origin server gives about a file, without sending it."""
 
     size: int = 0
+    """The size in bytes; 0 if unknown."""
     validator: str = ""
+    """The strong ETag and date, as in `Version.validator`; empty if the server sends neither."""
     name: str = DEFAULT_NAME
+    """The file name that a download would get."""
 
 
 class OriginProbe(Protocol):
-    """Requests to origin servers, without downloading the file. Never raises. `local_servers`: see `Job`."""
+    """Asks origin servers about a task without downloading it. Its methods never raise.
+
+    Their argument `local_servers` lists the servers on this machine (`host:port`) that the task may use.
+    """
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
-        """Return what the first HTTP link says about the file. None if it doesn't confirm one in time, and for documents."""
+        """Return what the server of the task's first HTTP link says about the file.
+
+        Return None if the server fails or is too slow, and for torrents and Metalinks.
+        """
 
     async def connection_error(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> str:
-        """Return a message if no origin server accepts a connection. Empty if the task uses a proxy or has no server."""
+        """Return an error message if none of the task's servers accepts a connection; else empty.
+
+        It is also empty if the task uses a proxy or has no server.
+        """
 
 
-class HttpOriginProbe:
+class HttpOriginProbe(OriginProbe):
     """Implement `OriginProbe`, with the same requests and routes as a download."""
 
     def __init__(self, network: OriginNetwork, clock: Clock) -> None:
@@ -67,7 +78,7 @@ class HttpOriginProbe:
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
-                response = await _ask(session, link)
+                response = await _request_headers(session, link)
                 response.close()
         except (GatewayError, TimeoutError) as error:
             log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
@@ -75,7 +86,7 @@ class HttpOriginProbe:
         version = version_of(response.headers, response.extent.size, "", self._clock.now())
         name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
         if _is_document(spec, name or split(response.url).path, version.media_type):
-            return None  # its size and version are not those of the files that it lists
+            return None  # A torrent's or Metalink's size and version are not those of the files that it lists.
         name = name or name_after_redirect(link, response.url) or DEFAULT_NAME
         return Probe(size=0 if version.encoding else version.size, validator=version.validator, name=name)
 
@@ -100,7 +111,8 @@ def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:
     return not spec.listed and (media_type in DOCUMENT_TYPES or name.lower().endswith(DOCUMENTS))
 
 
-async def _ask(session: OriginSession, link: str) -> Response:
+async def _request_headers(session: OriginSession, link: str) -> Response:
+    """Request a link with HEAD, or with a GET for one byte if the server refuses HEAD."""
     try:
         return await session.get(link, {}, method="HEAD")
     except GatewayError as error:

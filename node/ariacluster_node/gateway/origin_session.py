@@ -1,4 +1,4 @@
-"""The HTTP requests of one download: its headers, logins and cookies, and redirects."""
+"""Make the HTTP requests of one download, with its headers, logins and cookies, and follow their redirects."""
 
 import asyncio
 import base64
@@ -40,33 +40,35 @@ from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
 
 USER_AGENT = "aria2/1.37.0"
-"""The same as aria2's, because some servers respond differently to other clients."""
+"""The default User-Agent header. It is aria2's own, because some servers respond differently to other clients."""
 
 MAX_REDIRECTS = 20
-"""As in aria2 and browsers."""
+"""The most redirects that a request follows, as in aria2 and browsers."""
 
 SUCCESSES = frozenset({200, 203, 206})
-"""The other 2xx statuses come without the file: bot checks and exports that are not ready answer 202."""
+"""The statuses that come with the file. Other 2xx statuses don't: bot checks and exports that are not ready answer 202."""
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
 MAX_ADDRESS_CHARS = 16_384
-"""The limit of CDNs. A signature can make the target of a redirect longer than a task's link may be."""
+"""The longest target of a redirect, as in CDNs. A signature can make it longer than a task's link may be."""
 
 MAX_SERVER_CHARS = 260
-"""The longest host name (RFC 1035, section 2.3.4), and a port."""
+"""The length of the longest host name (RFC 1035, section 2.3.4) with a port."""
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
 """Defaults of the options `timeout` and `connect-timeout`. The latter is for TCP only, not for TLS or a proxy's answer."""
 
 HEAD_BYTES = 1024
-"""The first bytes of a file show whether it is a page, and tell most versions apart."""
+"""The number of a file's first bytes that are inspected. They show whether it is an error page, and tell most versions
+apart."""
 
 HEAD_TIMEOUT_S = 2.0
-"""A server that trickles is judged by what it has sent this long after its first byte."""
+"""The longest wait for a file's first `HEAD_BYTES`, from its first byte on. A slower response is judged by what has arrived."""
 
 READ_AHEAD_S = 0.5
-"""Time for the rest of a small file. A new connection needs four more round trips for 256 KiB (RFC 6928)."""
+"""The longest wait for all of a small file to arrive before aria2 gets any of it. A new connection needs four more round trips
+for 256 KiB (RFC 6928)."""
 
 TRANSFER_HEADERS = frozenset(
     {
@@ -78,16 +80,17 @@ TRANSFER_HEADERS = frozenset(
 """Headers of a task that are not sent. People copy them from a browser, but they concern that browser's transfer."""
 
 MAX_PREPARED = 16
-"""Servers for which a session keeps what its requests share. One Metalink can name thousands."""
+"""The most servers whose prepared headers a session caches. One Metalink can name thousands of servers."""
 
 _COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
 """The first bytes of gzip (RFC 1952) and zlib (RFC 1950)."""
 
 Reopen = Callable[[int, int | None], Awaitable["Response"]]
-"""Requests the same version of a file from a byte on, to before another one. Raises `GatewayError`."""
+"""Requests another range of the same version of a file. It gets the start, and the stop or None. Raises `GatewayError`."""
 
 _RELATIVE_PATH = re.compile(r"(?![A-Za-z][A-Za-z0-9+.-]*+:)[^/?#]")
-"""Without a scheme. As in browsers, a colon is part of the path if the text before it can't be one."""
+"""Matches a relative path, such as `a/b.iso`. As in browsers, a colon belongs to the path if the text before it can't be a
+scheme."""
 
 _START = re.compile(r"(?:[A-Za-z]+:)?//[^/?#]*")
 
@@ -95,14 +98,18 @@ _UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
 
 class Response:
-    """A successful response. `url`: the address that has answered, after redirects to `targets`. The caller closes it."""
+    """A successful response from a server, with a body that is read in blocks. The caller must close it."""
 
     def __init__(self, raw: aiohttp.ClientResponse, url: str, targets: Sequence[str]) -> None:
         assert isinstance(raw, LenientResponse)
-        self.url, self.targets, self.redirects = url, targets, len(targets)
+        self.url = url
+        """The URL that has answered, after all redirects."""
+        self.targets = targets
+        """The target of each redirect on the way to `url`."""
+        self.redirects = len(targets)
         self.status, self.headers = raw.status, raw.headers
         self.head = b""
-        """See `read_head`."""
+        """The first bytes of the file, once `read_head` has been called."""
         self._raw = raw
         if (extent := extent_of(raw.status, raw.headers)) is None:
             if "Range" in raw.request_info.headers:
@@ -131,9 +138,9 @@ class Response:
             self.extent = self.extent._replace(length=None, size=None)
 
     async def read_head(self, *, decoded: bool = False) -> None:
-        """Put the first bytes into `head`. If they are the whole file, its size is known afterwards. Raises `GatewayError`.
+        """Read the file's first bytes into `head`. If they are the whole file, its size is known afterwards.
 
-        `decoded`: decompress them there, although the body stays as it is.
+        With `decoded`, `head` is decompressed, although the body stays as it was sent. Raises `GatewayError`.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as timeout:
@@ -151,9 +158,12 @@ class Response:
                 self.head = zlib.decompressobj(wbits=47).decompress(self._first, MAX_BLOCK_BYTES)
 
     async def read_ahead(self, length: int) -> bool:
-        """Return whether this many bytes arrive soon. Call this before `extend`. Cancellation closes the response."""
+        """Buffer the first `length` bytes of the body, and return whether they have arrived within `READ_AHEAD_S`.
+
+        Call this before `extend`. Cancellation closes the response.
+        """
         try:
-            with suppress(TimeoutError, GatewayError):  # `blocks` meets the error again, after the bytes before it
+            with suppress(TimeoutError, GatewayError):  # `blocks` raises the error again, after the good bytes.
                 async with asyncio.timeout(READ_AHEAD_S):
                     while len(self._first) < length and (block := await self._read()):
                         self._first += block
@@ -163,9 +173,10 @@ class Response:
         return len(self._first) >= length
 
     def extend(self, reopen: Reopen, stop: int | None, known_size: int) -> None:
-        """Make the body reach `stop`, or the end of the file, with further requests. `known_size`: 0 if unknown.
+        """Let the body continue up to `stop`, or to the end of the file, by requesting any missing ranges with `reopen`.
 
-        aria2 can't do that itself if a server shortens ranges or doesn't tell the size, or if the body is decoded.
+        aria2 can't do that itself if a server shortens ranges or doesn't tell the size, or if the body is decoded. `known_size`
+        is the file's size from other responses or a Metalink; 0 if unknown.
         """
         self._reopen, (start, length, size) = reopen, self._part
         if self._inflater:
@@ -186,7 +197,9 @@ class Response:
             if self._is_size_assumed and left and left <= len(block) and (block[left:] or await self._read()):
                 raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self.extent.size))
             yield block[:left]
-            left, block = None if left is None else max(0, left - len(block)), b""
+            if left is not None:
+                left = max(0, left - len(block))
+            block = b""
         if left:
             raise translate(EOFError(), name_of_server(self.url))
 
@@ -202,6 +215,7 @@ class Response:
             raise translate(error, name_of_server(self.url)) from None
 
     async def _receive(self) -> bytes:
+        """Return the next bytes as the server has sent them, from a further request if necessary; empty at the end."""
         while self._stop is None or self._position < self._stop:
             start, length, _ = self._part
             try:
@@ -222,15 +236,16 @@ class Response:
             except GatewayError as error:
                 if error.status != 416 or self._stop:
                     raise
-                self._stop = self._position  # only this shows where a file of unknown size ends
+                self._stop = self._position  # Status 416 is the only sign that a file of unknown size has ended.
             else:
                 self._raw, self._part, self._stop = rest._raw, rest._part, self._stop or rest._part.size
         return b""
 
     async def _inflate(self) -> bytes:
+        """Return the next decompressed bytes; empty at the end."""
         assert self._inflater is not None
         while True:
-            await asyncio.sleep(0)  # a few bytes may expand to gigabytes
+            await asyncio.sleep(0)  # A few bytes may expand to gigabytes, so let other work run in between.
             # gzip may have several members. Browsers ignore anything else that a script prints after it.
             if self._inflater.eof and self._compressed.startswith(b"\x1f"):
                 self._inflater = zlib.decompressobj(wbits=47)
@@ -254,13 +269,17 @@ class _Server(NamedTuple):
 
     origin: str
     target: Url
-    """The same for the address check, which must see the host that aiohttp will use."""
+    """`origin` in parsed form, for the address check, which must see the same host that aiohttp will use."""
     headers: CIMultiDict[str]
-    """Without the login and the received cookies."""
+    """The headers for this server, without the login and the received cookies."""
 
 
 class OriginSession:
-    """The requests of one download. `links`: its secrets go only to their servers. The rest: see `Job`."""
+    """The HTTP client of one download, which keeps its headers, logins and cookies.
+
+    The download's secrets go only to the servers of `links`, and to the hosts that the task trusts. `headers`, `options` and
+    `local_servers` are as in `Job`.
+    """
 
     def __init__(
         self,
@@ -277,31 +296,34 @@ class OriginSession:
         self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
         self._timeouts = aiohttp.ClientTimeout(sock_connect=self.connect_timeout, sock_read=self.timeout)
         self._scheme = "https" if any(split(link).scheme == "https" for link in links) else "http"
-        """The least that trusted hosts must speak."""
+        """The scheme that a trusted host must use to get the secrets: `https` if any link of the download has it."""
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
         self._trusted_hosts = [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
+        # `check_redirect` and `cookies` may be replaced later, because they depend on what the session is then used for.
         self.check_redirect: Callable[[str], None] = lambda _: None
-        """Gets the target of each redirect before it is requested. May raise `GatewayError`."""
+        """Is called with the target of each redirect before that is requested, and may refuse it with a `GatewayError`."""
         self.cookies = Cookies()
-        """Those that servers have set. The sessions of one folder share them."""
+        """The cookies that servers have set. The sessions for the files of one folder share them."""
         self._own_cookies = {link: Cookies() for link in links if len(links) > 1 and secrets_in_link(link)}
-        """Those of each mirror with a password or token. They may be a login, and somebody else may have added a mirror."""
+        """Separate cookies for each mirror whose link has a password or token. They may be a login, which must not reach a
+        mirror that somebody else has added."""
         self._servers: dict[tuple[str, str], _Server] = {}
-        """By the start of a link, and the referer."""
+        """The prepared origin and headers of each server, by a link's scheme and authority, and by the referer."""
         self._digests: dict[tuple[URL, bytes], aiohttp.DigestAuthMiddleware] = {}
-        """By server that has asked for Digest authentication (RFC 7616), and login."""
+        """The state of Digest authentication (RFC 7616), by the server that has asked for it and by login."""
 
     @property
     def has_entered_cookies(self) -> bool:
+        """Whether the user has given the task a `Cookie` header."""
         return any(line.lower().startswith("cookie:") for line in self._lines)
 
     def trusts(self, url: str) -> bool:
-        """Return whether the server of `url` may get the secrets."""
+        """Return whether the server of `url` may get the download's logins and secret headers."""
         return is_trusted(url, self.links) or is_trusted(url, self._trusted_hosts)
 
     def speaks_http(self, url: str) -> bool:
-        """Return whether a link is fetched with HTTP, as FTP links are from an HTTP proxy."""
+        """Return whether a link is fetched with HTTP. That includes an FTP link that an HTTP proxy fetches."""
         target = split(url)
         if target.scheme == "ftp" and self.options.get("proxy-method") != "tunnel":
             proxy = self.network.proxy_for(target, self.options, self.local_servers)
@@ -313,7 +335,12 @@ class OriginSession:
     ) -> Response:
         """Request a link and follow its redirects. Raises `GatewayError` unless that ends in a success.
 
-        `address`: begin there, because the link has led there before. The first `plain_hops` requests don't get `headers`.
+        Args:
+            link: The link, which also decides which login and cookies are used.
+            headers: Further headers for this request, such as Range.
+            address: A URL to which the link has redirected before. If given, it is requested instead of the link.
+            plain_hops: The number of redirects to follow before `headers` are sent.
+            method: The HTTP method.
         """
         url = address or link
         targets: list[str] = []
@@ -353,6 +380,7 @@ class OriginSession:
         return target
 
     def _refusal(self, link: str, url: str, raw: aiohttp.ClientResponse) -> GatewayError:
+        """Return the error for a response that is neither a success nor a redirect."""
         host = name_of_server(url)
         if raw.status == 407 and (proxy := self.network.proxy_for(split(url), self.options, self.local_servers)):
             return proxy_error(proxy, retry.UNKNOWN_ERROR, message("proxy.refused", host=host, reply="407"))
@@ -405,7 +433,9 @@ class OriginSession:
             allow_redirects=False,
             proxy=proxy_url,
             timeout=self._timeouts,
-            read_bufsize=self.network.block_bytes * 5 // 8,  # aiohttp pauses at twice this, so not after every block
+            read_bufsize=self.network.block_bytes
+            * 5
+            // 8,  # aiohttp pauses at twice this size, which is more than one block.
             middlewares=(digest,) if digest else (),
         )
         if fields := raw.headers.getall("Set-Cookie", ()):
@@ -425,7 +455,7 @@ class OriginSession:
         return b""
 
     def _referer(self, link: str, url: str) -> str:
-        """Return the option `referer` for `url`, to which `link` has led."""
+        """Return the Referer for a request to `url`, to which `link` has led. The option's value `*` stands for the link."""
         if (referer := self.options.get("referer", "")) != "*":
             return referer
         referer = str(_parse(link).with_user(None).with_fragment(None))
@@ -501,7 +531,7 @@ def _parse(link: str) -> URL:
 
 
 def _cut(link: str) -> tuple[str, str]:
-    """Return the scheme with the authority, and the rest. A relative reference has only the rest."""
+    """Split a link into its scheme with the authority, and the rest. A relative reference has only the rest."""
     end = found.end() if (found := _START.match(link)) else 0
     return link[:end], link[end:]
 

@@ -11,16 +11,17 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.remote_file import ByteRange
 
 MAX_PEERS = 50
-"""As many as aria2 asks a tracker for."""
+"""The most peers that the tracker returns, which is as many as aria2 asks for."""
 
 MAX_INTERVAL_S = 120
-"""aria2's own interval while no tracker answers."""
+"""The longest interval between two announces. It is the one that aria2 uses while no tracker answers."""
 
 
 class PeerTracker:
-    """The first tracker of its link. `peers`: each as `host:port`.
+    """A built-in tracker that tells aria2 about fixed `peers`, each given as `host:port`.
 
-    aria2 asks no further tracker once one has answered. So every second announce fails, and aria2 goes on to the others.
+    It is the torrent's first tracker, and aria2 asks no further tracker once one has answered. So every second announce fails
+    on purpose, and aria2 goes on to the real trackers.
     """
 
     def __init__(self, network: OriginNetwork, peers: Sequence[str]) -> None:
@@ -29,12 +30,15 @@ class PeerTracker:
         self._announces = 0
 
     async def announce(self, query: str, _: ByteRange) -> Reply:
+        """Answer an announce of aria2: alternately with the peers, and with a failure that sends aria2 to the next tracker."""
         # For a link in a Metalink, aria2 starts twice: for the metadata, and for the content.
         self._announces = 0 if "&event=started" in query else self._announces + 1
         if self._announces % 2:
             return reply_with(b"d14:failure reason12:ask the nexte")
-        found = [one for some in await asyncio.gather(*map(self._look_up, self._peers)) for one in some]
-        ipv4, ipv6 = (b"".join(one for one in found if len(one) == length) for length in (6, 18))
+        by_peer = await asyncio.gather(*map(self._look_up, self._peers))
+        found = [address for addresses in by_peer for address in addresses]
+        ipv4 = b"".join(address for address in found if len(address) == 6)
+        ipv6 = b"".join(address for address in found if len(address) == 18)
         # The interval grows, because it also applies to the other trackers as long as they fail.
         interval = min(1 + self._announces**2, MAX_INTERVAL_S)
         return reply_with(b"d8:intervali%de5:peers%d:%b6:peers6%d:%be" % (interval, len(ipv4), ipv4, len(ipv6), ipv6))

@@ -11,26 +11,29 @@ from ariacluster_node.gateway.proxies import Proxy
 
 
 class TunnelRefused(Exception):
-    """The proxy has said no. `reply`: its HTTP status or SOCKS code."""
+    """A proxy has refused to open a tunnel. `reply` is its HTTP status or SOCKS code."""
 
     def __init__(self, reply: int) -> None:
         self.reply = reply
 
 
 def login_headers(proxy: Proxy) -> dict[str, str]:
-    """Return the headers for an HTTP proxy."""
+    """Return the Proxy-Authorization header for an HTTP proxy; no header if the proxy has no login."""
     login = base64.b64encode(f"{proxy.user}:{proxy.password}".encode(errors="replace")).decode()
     return {"Proxy-Authorization": f"Basic {login}"} if proxy.user else {}
 
 
 async def request_tunnel(proxy: Proxy, host: str, port: int, reader: StreamReader, writer: StreamWriter) -> None:
-    """Raises `TunnelRefused`, `OSError`, `EOFError`, and `ValueError` if a reply is malformed."""
+    """Ask a proxy, over an open connection, for a tunnel to `host` and `port`.
+
+    Raises `TunnelRefused`, `OSError`, `EOFError`, or `ValueError` if a reply is malformed.
+    """
     handshake = {"socks4": _socks4, "socks5": _socks5}.get(proxy.scheme[:6], _connect)
     await handshake(proxy, host.strip("[]"), port, reader, writer)
 
 
 async def _connect(proxy: Proxy, host: str, port: int, reader: StreamReader, writer: StreamWriter) -> None:
-    """RFC 9110, section 9.3.6."""
+    """Open a tunnel with HTTP CONNECT (RFC 9110, section 9.3.6)."""
     server = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
     fields = "".join(f"{name}: {value}\r\n" for name, value in {"Host": server, **login_headers(proxy)}.items())
     writer.write(f"CONNECT {server} HTTP/1.1\r\n{fields}\r\n".encode())
@@ -54,7 +57,7 @@ async def _socks4(proxy: Proxy, host: str, port: int, reader: StreamReader, writ
 
 
 async def _socks5(proxy: Proxy, host: str, port: int, reader: StreamReader, writer: StreamWriter) -> None:
-    """RFC 1928, and RFC 1929 for the login."""
+    """Open a tunnel with SOCKS 5 (RFC 1928), and log in if the proxy asks for it (RFC 1929)."""
 
     async def ask(request: bytes, *accepted: int) -> int:
         writer.write(request)
@@ -66,15 +69,17 @@ async def _socks5(proxy: Proxy, host: str, port: int, reader: StreamReader, writ
         return reply
 
     if await ask(b"\5\2\0\2" if proxy.user else b"\5\1\0", 0, 2):
-        await ask(b"\1" + b"".join(_counted(text.encode(errors="replace")) for text in (proxy.user, proxy.password)), 0)
+        await ask(
+            b"\1" + b"".join(_with_length(text.encode(errors="replace")) for text in (proxy.user, proxy.password)), 0
+        )
     address = ip_of(host)
     server = (
-        {4: b"\1", 6: b"\4"}[address.version] + address.packed if address else b"\3" + _counted(host.encode("idna"))
+        {4: b"\1", 6: b"\4"}[address.version] + address.packed if address else b"\3" + _with_length(host.encode("idna"))
     )
     await ask(b"\5\1\0" + server + port.to_bytes(2), 0)
-    _, kind, first = await reader.readexactly(3)  # the proxy's own address and port follow
+    _, kind, first = await reader.readexactly(3)  # The reply ends with the proxy's address and port, which are skipped.
     await reader.readexactly({1: 3, 4: 15}.get(kind, first) + 2)
 
 
-def _counted(text: bytes) -> bytes:
+def _with_length(text: bytes) -> bytes:
     return bytes([len(text)]) + text

@@ -16,7 +16,10 @@ from ariacluster_node.state import retry
 
 
 class FileRequest(msgspec.Struct, frozen=True, tag="file"):
-    """Asks for a small file of a group, with the fields of its `Entry`. The answer is a `SmallFile` or nil, in MessagePack."""
+    """A request to a relay for one small file of a group, with the fields of the file's `Entry`.
+
+    The answer is a `SmallFile` or nil, in MessagePack.
+    """
 
     link: str
     path: str
@@ -25,18 +28,23 @@ class FileRequest(msgspec.Struct, frozen=True, tag="file"):
 
 
 class RelayRequest(msgspec.Struct, frozen=True, tag="range"):
-    """Asks for the bytes of `link` from `start` to before `stop`. If `version` has a `head`, a further request checks it."""
+    """A request to a relay for the bytes of `link` from `start` to before `stop`."""
 
     link: str
     version: Version
+    """The version that the bytes must have. If it has a `head`, the relay checks that with a further request."""
     start: Annotated[int, msgspec.Meta(ge=0)]
     stop: Annotated[int, msgspec.Meta(ge=1)]
     personal_targets: tuple[str, ...] = ()
-    """See `Mirror`. The relay must not use them: a short link leads every client to the same personal one."""
+    """Redirect targets with a token, which the requesting node has used. The relay must not use them too: a short link leads
+    every client to the same personal URL."""
 
 
 async def open_range(session: OriginSession, request: RelayRequest) -> Response:
-    """Return a response with a known length that begins at the wanted byte and has the version. Raises `GatewayError`."""
+    """Request a range for another node, and return a response that begins at the wanted byte and has a known length.
+
+    Raises `GatewayError`, also if the server has another version than the request names.
+    """
 
     def check_redirect(target: str) -> None:
         if target in request.personal_targets:
@@ -52,9 +60,10 @@ async def open_range(session: OriginSession, request: RelayRequest) -> Response:
 
 
 async def _open(session: OriginSession, request: RelayRequest, wanted: ByteRange) -> Response:
-    """Unlike `RemoteFile`, reject any doubtful response: the download can do without a relay.
+    """Request a range, and raise `GatewayError` unless the response clearly has the requested version.
 
-    The request has no If-Range, because a server may then leave out the validators.
+    Unlike `RemoteFile`, this investigates no doubt, because the download can do without a relay. The request has no If-Range,
+    because a server may then leave out the validators.
     """
     response, known = await session.get(request.link, wanted.headers), request.version
     seen = version_of(response.headers, response.extent.size, "", session.clock.now())

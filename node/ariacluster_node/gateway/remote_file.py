@@ -1,4 +1,4 @@
-"""One file of a download, at one or more links. Hands out only responses that fit the bytes that aria2 already has."""
+"""Open ranges of a download's file at its links, and hand out only responses that fit the bytes that aria2 already has."""
 
 import asyncio
 import re
@@ -52,23 +52,25 @@ from ariacluster_node.gateway.versions import (
 from ariacluster_node.state import retry
 
 MIN_RECORDED_BYTES = 256 * 1024
-"""A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
+"""The smallest file whose version is stored. A smaller file starts over after an interruption, because storing its version
+would take longer than its transfer."""
 
 MAX_SIZE = 4 * 2**40
-"""Bytes. aria2 answers no call while it prepares a file, for about 2 s per TiB. After 10 s, the node would restart it with
-all its downloads."""
+"""The largest file that is accepted, in bytes. aria2 answers no call while it prepares a file, for about 2 s per TiB. After 10
+s, the node would restart aria2 with all its downloads."""
 
 NEXT_DATE_AFTER_S = 1.1
-"""HTTP dates count seconds."""
+"""The time after which a server's clock must show another HTTP date, which counts whole seconds."""
 
 CLOCK_CHECKS = 2
-"""Further requests in which a date must move to count as a clock. A file that is often replaced can pass one by chance."""
+"""The number of further responses in which `Last-Modified` must advance before it counts as the server's clock. A file that is
+often replaced could pass a single check by chance."""
 
 HANG_UP_S = 0.5
 """Time for a server that allows only one connection to notice that the last one is closed."""
 
 RATE_LIMIT_S = 5.0
-"""Time for a server that has refused a request because it came too soon after the last one."""
+"""The wait before repeating a request that the server has refused because it came too soon after the last one."""
 
 METALINK_NAME = "linked document.meta4"
 
@@ -79,81 +81,87 @@ _SIGNED = re.compile(r"(?i)[?&_-](?:ip|exp|expires|md5|sig|signature|token)=")
 """Query fields of links that are valid only for one client or for a while."""
 
 FetchVersion = Callable[[], Awaitable[Version]]
-"""Asks a server which version it has now. Raises `GatewayError`."""
+"""Asks a server which version of the file it has now. Raises `GatewayError`."""
 
 
 class ByteRange(NamedTuple):
-    """Bytes of a file from `start` to before `stop`; None: to its end."""
+    """The bytes of a file from `start` to before `stop`, or to the file's end if `stop` is None."""
 
     start: int = 0
     stop: int | None = None
 
     @property
     def headers(self) -> dict[str, str]:
-        return {"Range": f"bytes={self.start}-{'' if self.stop is None else self.stop - 1}"} if any(self) else {}
+        """The `Range` header that requests these bytes; no header for the whole file."""
+        if not (self.start or self.stop):
+            return {}
+        last = "" if self.stop is None else self.stop - 1
+        return {"Range": f"bytes={self.start}-{last}"}
 
 
 class FileSpec(NamedTuple):
-    """The facts about a file before its first response.
-
-    `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
-    verifies the content. `in_metalink`: a Metalink lists the file.
-    """
+    """The facts that are known about a file before its server has responded."""
 
     name: str = ""
+    """The file's name in the download's folder; empty lets the server choose."""
     size: int = 0
+    """The expected size in bytes; 0 if unknown."""
     has_checksum: bool = False
+    """Whether the finished file will be verified with a checksum."""
     in_metalink: bool = False
     follows_metalink: bool = False
-    """If the file is a Metalink, its content is wanted."""
+    """Whether the files that a Metalink lists are to be downloaded, if this file turns out to be a Metalink."""
     listed: Listed | None = None
-    """See `TaskSpec`."""
+    """The facts from the listing of a folder or model, if the file comes from one."""
 
     @property
     def metalink_size(self) -> int:
-        """The size if it is binding, which that of a Metalink is; else 0."""
+        """The size that a Metalink gives for the file, which a response must match; else 0."""
         return self.size if self.in_metalink else 0
 
     @property
     def listed_size(self) -> int | None:
-        """The size in the listing of its folder, if that has one."""
+        """The size that the listing of the file's folder gives; None if there is none."""
         return self.listed.size if self.listed else None
 
 
 @dataclass
 class Mirror:
-    """A link to the file, and what its server has shown so far."""
+    """One link to a file, and what the gateway has learned about its server."""
 
     link: str
     gateway_address: str = ""
-    """The address that aria2 gets in its place."""
+    """The address at the gateway that aria2 gets in place of the link."""
     address: str = ""
-    """Where the link has led last, after `redirects` redirects; empty if it answers itself."""
+    """The URL to which the link has last redirected; empty if the link itself must be requested."""
     redirects: int = 0
+    """The number of redirects that the link had last."""
     personal_targets: tuple[str, ...] = ()
-    """The targets of these redirects that are personal; see `is_personal`."""
+    """The targets of the link's redirects that have a token or signature, and that a relay therefore must not use."""
     latency_s: float = 0.0
-    """The time that its first response has taken."""
+    """The time that the server took for its first response."""
     signs_ranges: bool = False
-    """Its addresses work only for the range that the link was asked for."""
+    """Whether the link redirects to signed URLs that work only for the range that was requested from the link."""
     knows_if_range: bool = True
     allows_more_requests: bool = False
+    """Whether further requests for ranges are safe: their bytes can be combined, and they won't use up the link."""
     sends_ranges: bool | None = None
-    """True once it has answered a request for a later range, so it works more than once. False once it has refused one."""
+    """True once the server has sent a range that starts after byte 0, False once it has refused one, None before either."""
     error: GatewayError | None = None
-    """The error of its last request."""
+    """The error of the last request to this link; None if it succeeded."""
     not_before: float = 0.0
     """Loop time until which the server has asked not to be contacted."""
     has_hung_up: bool = False
-    """Its last response is closed unread, so the next request waits for `HANG_UP_S`."""
+    """Whether the last response was closed unread. If so, the next request first waits for `HANG_UP_S`."""
 
     @cached_property
     def is_personal(self) -> bool:
-        """Its server may revoke it when a second address uses it."""
+        """Whether the link has a token or signature, which its server may revoke when a second IP address uses it."""
         return _is_personal(self.link)
 
     @cached_property
     def key(self) -> str:
+        """The hash under which the version from this link is recorded."""
         return key_of([self.link])
 
     def hang_up(self, response: Response) -> None:
@@ -163,12 +171,9 @@ class Mirror:
 
 
 class RemoteFile:
-    """The results are those of the first response.
+    """One file of a download. It opens ranges at the file's mirrors, and checks that all have the same version.
 
-    `name`: in the download's folder. `final_name`: for the finished file, unless that is `name` and the link's. `page`: the
-    title of the error page that the file seems to be. `validator`: of the first link. `change`: set once a server has replaced
-    the file, after which the download can only start over; `on_change` is called then. `is_in_doubt`: the file may have been
-    replaced, but the download goes on, because its checksum will tell.
+    It also names the file, and notices error pages. `on_change` is called when a server has replaced the file.
     """
 
     def __init__(
@@ -184,42 +189,58 @@ class RemoteFile:
             Mirror(link) for link in links if split(link).scheme == "ftp" and not session.speaks_http(link)
         ]
         self.name = spec.name
-        self.final_name = self.page = self.validator = ""
+        """The file's name in the download's folder. If none was given, the first response decides."""
+        self.final_name = ""
+        """The name for the finished file, if the server has chosen it or it can't be used during the download; else empty."""
+        self.page = ""
+        """The title of the error page that the file seems to be; else empty."""
+        self.validator = ""
+        """The strong ETag and date that the first link has sent, as in `Version.validator`."""
         self.address = ""
         """The address that has answered last, after redirects."""
         self.html_link = ""
-        """The link, if it has sent HTML that may be a login page. Only the whole page can tell."""
+        """The link that has sent HTML, if any. That may be a login page, but only the completely downloaded page can tell."""
         self.change: GatewayError | None = None
-        self.is_in_doubt = self.is_index = False
+        """The error that is set once a server has replaced the file. After that, the download can only start over."""
+        self.is_in_doubt = False
+        """Whether the file may have been replaced. The download goes on, because its checksum will tell."""
+        self.is_index = False
+        """Whether the file is a server's generated index of a folder."""
         self.is_chunked = False
-        """aria2 has got a response without a length."""
+        """Whether aria2 has got a response without a length for this file."""
         self.omitted_length = 0
+        """The file's size in bytes if the gateway has withheld it from aria2 (see `_omit_length`); else 0."""
         self._session = session
         self._record = record
         self._spec = spec
         self._has_several_links = len(links) > 1
         self._on_change = on_change
         self._versions: Versions = {}
-        """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
+        """The versions of the bytes that aria2 has. They are looked up when the first response has settled the file's name."""
         self._is_named = self._has_sent = False
         # If a Metalink lists another size than before, aria2 gives up without a request.
-        sizes = {one.size for one in record.versions.get(spec.name, {}).values()}
+        sizes = {version.size for version in record.versions.get(spec.name, {}).values()}
         if spec.metalink_size and spec.name in record.partial_files and sizes - {0, spec.size}:
-            self.change = self._changed(Mirror(links[0] if links else ""))
+            self.change = self._change_error(Mirror(links[0] if links else ""))
 
     @property
     def mirror_for_readers(self) -> Mirror | None:
-        """A link that readers may ask. A checksum is no substitute for a validator here: nobody verifies a reader's bytes."""
-        usable = (one for one in self.mirrors if one.allows_more_requests and not (one.error or self.is_in_doubt))
-        return next((one for one in usable if self._versions[one.key].validator), None)
+        """A mirror that can send extra ranges to clients who read the file while it downloads; None if there is none.
+
+        The mirror needs a strong validator even if the file has a checksum, because nobody verifies a reader's bytes.
+        """
+        if self.is_in_doubt:
+            return None
+        usable = (mirror for mirror in self.mirrors if mirror.allows_more_requests and not mirror.error)
+        return next((mirror for mirror in usable if self._versions[mirror.key].validator), None)
 
     def can_be_relayed(self, mirror: Mirror) -> bool:
         """Return whether another node may ask this link for ranges, and could tell that they have the same version."""
         if not mirror.allows_more_requests or mirror.error or self.change or self.is_in_doubt or self.is_chunked:
             return False
-        if self._session.has_entered_cookies:  # a site may end a browser's session when a second address uses it
+        if self._session.has_entered_cookies:  # A site may end a login whose cookie comes from a second IP address.
             return False
-        # The links of a listing have hashes for other reasons, such as the commit of a model.
+        # A link from a listing counts as public even if it seems to have a token: that may be the commit hash of a model.
         is_public, version = self._spec.listed is not None or not mirror.is_personal, self.known_version(mirror)
         return bool(is_public and version.validator and version.size and not version.encoding)
 
@@ -230,14 +251,16 @@ class RemoteFile:
     async def open(
         self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False, may_read_ahead: bool = False
     ) -> Response:
-        """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
+        """Return a response that starts at the wanted byte and has the same version as all earlier responses.
 
-        `for_reader`: another version doesn't end the download, whose open connections may still bring all of the old one.
-        `may_read_ahead`: no speed limit applies.
+        Raises `GatewayError`. If the response is `for_reader`, another version doesn't end the download, whose open connections
+        may still bring all of the old version. `may_read_ahead` allows reading a small file at once, if no speed limit applies.
         """
         now = asyncio.get_running_loop().time
-        if error := self.change or (mirror.error if now() < mirror.not_before else None):
-            raise error.with_traceback(None)
+        if self.change:
+            raise self.change.with_traceback(None)
+        if mirror.error and now() < mirror.not_before:
+            raise mirror.error.with_traceback(None)
         began = now()
         try:
             response = await self._open_any_address(mirror, wanted)
@@ -257,17 +280,17 @@ class RemoteFile:
         if wanted.start and mirror.sends_ranges is None:
             mirror.sends_ranges = True
         if not for_reader:
-            size = max(self._spec.metalink_size, *(one.size for one in self._versions.values()))
+            size = max(self._spec.metalink_size, *(version.size for version in self._versions.values()))
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
         elif self.is_in_doubt:
             response.close()
-            raise self._changed(mirror)
+            raise self._change_error(mirror)
         return response
 
     async def open_whole(self, max_bytes: int) -> Response | None:
-        """Return the only response for a file that is never resumed. Its version is not recorded. Raises `GatewayError`.
+        """Request all of a small file that is never resumed, and so needs no recorded version.
 
-        Return None if the file is larger than `max_bytes`, or if the server sends only a part of it.
+        Return None if the file is larger than `max_bytes`, or if the server sends only a part of it. Raises `GatewayError`.
         """
         mirror = self.mirrors[0]
         response = await self._session.get(mirror.link, {})
@@ -276,7 +299,8 @@ class RemoteFile:
             _, length, size = response.extent
             if length != size or ((size or 0) > max_bytes and self._spec.listed_size is None):
                 return None
-            self._is_named = "Content-Disposition" not in response.headers  # only that name could tell anything new
+            # The caller has named the file already, so only a name in the response could add anything.
+            self._is_named = "Content-Disposition" not in response.headers
             self.validator = (await self._check_content(mirror, response)).validator
             unless_returned.pop_all()
         return response
@@ -309,6 +333,7 @@ class RemoteFile:
         self._has_sent = True
 
     def _note_change(self, mirror: Mirror, error: GatewayError) -> None:
+        """End the download if the error says that a mirror which has already sent bytes has another version now."""
         if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in self._versions:
             self.change = error
             self._on_change()
@@ -316,24 +341,28 @@ class RemoteFile:
     # -- redirects ---------------------------------------------------------------------------------------------------
 
     async def _open_any_address(self, mirror: Mirror, wanted: ByteRange) -> Response:
-        """Ask the link again if the address behind it fails: signed addresses expire, and some are for one range only."""
+        """Open a range at the URL to which the link has last redirected, or through the link again if that fails.
+
+        Signed URLs expire, and some work for only one range.
+        """
         refusal: GatewayError | None = None
         for address, plain_hops in _ways_to(mirror):
             try:
                 response = await self._open_address(mirror, wanted, address, plain_hops)
             except GatewayError as error:
-                may_pass = error.kind is FailureKind.LINK or error.status in (400, 416)
+                may_be_expired = error.kind is FailureKind.LINK or error.status in (400, 416)
                 if error.kind is FailureKind.THROTTLED or isinstance(error, Redirected):
                     raise
-                if not (address or (error.is_redirected and may_pass)):
-                    # A link that works only once is used up by now, which is not the cause.
-                    raise refusal if refusal and may_pass else error from None
+                if not (address or (error.is_redirected and may_be_expired)):
+                    # A link that works only once is used up by now, so the first error tells the real cause.
+                    raise refusal if refusal and may_be_expired else error from None
                 refusal = refusal if address else error
                 continue
             mirror.signs_ranges |= bool(refusal and wanted.headers and mirror.redirects and not plain_hops)
             if not address:
                 mirror.redirects = response.redirects if response.url != mirror.link else 0
-                targets = response.targets if self._spec.listed is None else ()  # as in `can_be_relayed`
+                # The links of a listing count as public.
+                targets = response.targets if self._spec.listed is None else ()
                 mirror.personal_targets = tuple(filter(_is_personal, targets))
             mirror.address = "" if mirror.signs_ranges or response.url == mirror.link else response.url
             return response
@@ -341,8 +370,9 @@ class RemoteFile:
         raise refusal
 
     async def _open_address(self, mirror: Mirror, wanted: ByteRange, address: str, plain_hops: int) -> Response:
+        """Request a range and check the response. `address` and `plain_hops` are as in `OriginSession.get`."""
         known = self._versions.get(mirror.key)
-        validator = known.strong_etag or known.strong_date if known and mirror.knows_if_range else ""
+        validator = (known.strong_etag or known.strong_date) if known and mirror.knows_if_range else ""
         headers = wanted.headers | ({"If-Range": validator} if validator and wanted.headers else {})
         try:
             response = await self._get(mirror, headers, address, plain_hops)
@@ -352,18 +382,19 @@ class RemoteFile:
             mirror.knows_if_range = False
             return await self._open_address(mirror, wanted, address, plain_hops)
         try:
-            await self._check(mirror, response)
+            await self._check_response(mirror, response)
         except BaseException as error:
             mirror.hang_up(response)
             if isinstance(error, GatewayError):
                 error.is_redirected = response.url != mirror.link and self._has_sent
             raise
-        if response.is_closed:  # `_fetch_version` has settled a doubt, which the next response won't raise
+        if response.is_closed:
+            # The version check has closed the response to make a further request. The next response won't need that check.
             return await self._open_address(mirror, wanted, address, plain_hops)
         if response.extent.start == wanted.start:
             return response
         mirror.hang_up(response)
-        # The file is the same, so the server may have ignored the range because of the condition, or has not got it.
+        # The file is the same, but the range was ignored: either because of If-Range, or because this hop got no headers.
         if response.redirects >= plain_hops:
             if "If-Range" not in headers:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
@@ -371,7 +402,10 @@ class RemoteFile:
         return await self._open_address(mirror, wanted, response.url, 0)
 
     async def _get(self, mirror: Mirror, headers: dict[str, str], address: str, plain_hops: int = 0) -> Response:
-        """Send a request. One that follows a hang-up gets a second try, because a new attempt would need both again."""
+        """Send a request. After a response that was closed unread, wait first, and repeat the request once if it is throttled.
+
+        Failing instead would not help, because the download's next attempt would make the same two requests.
+        """
         get = partial(self._session.get, mirror.link, headers, address=address, plain_hops=plain_hops)
         if mirror.has_hung_up:
             mirror.has_hung_up = False
@@ -387,13 +421,14 @@ class RemoteFile:
     # -- the response ------------------------------------------------------------------------------------------------
 
     async def _check_content(self, mirror: Mirror, response: Response) -> Version:
-        """Return the version of a response. Raises `GatewayError` if it has something else than the file."""
+        """Return the version of a response. Raises `GatewayError` if it is an error page, or has a wrong size or encoding."""
         header = response.headers.get("Content-Disposition", "")
         disposition = header and name_from_header(header.encode(errors="surrogateescape"))
         if not self._is_named:
             self._choose_name(mirror, response, disposition)
         seen = await self._read_version(response)
-        if not (seen.encoding and response.extent.start):  # the rest of a body that is decoded has the encoded size
+        # A later range of an encoded body has the encoded size, which can't be compared with the listing.
+        if not (seen.encoding and response.extent.start):
             self._check_listed_size(response.extent.size)
         if self._spec.metalink_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
@@ -405,22 +440,24 @@ class RemoteFile:
         self.address = response.url
         return seen
 
-    async def _check(self, mirror: Mirror, response: Response) -> None:
+    async def _check_response(self, mirror: Mirror, response: Response) -> None:
         """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
         seen = await self._check_content(mirror, response)
         known = self._versions.get(mirror.key)
         if known and response.status == 206 and lacks_validators(known, seen):
             seen = await self._add_validators(mirror, response, known, seen)
         kept = await self._verify(mirror, seen, partial(self._fetch_version, mirror, response, hangs_up=True))
-        # The servers behind one link may give the same file different media types or encodings.
+        # The servers behind one link may give the same file different media types or encodings, so the newest ones count.
         if not response.extent.start and 0 < seen.size == kept.size:
             kept = replace(kept, media_type=seen.media_type, encoding=seen.encoding)
         if mirror is self.mirrors[0]:
             self.validator = self.validator or kept.validator
-        # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
-        mirror.allows_more_requests |= bool(kept.validator or self._spec.has_checksum) and (
-            response.url != mirror.link or self._spec.listed is not None or not has_token(mirror.link)
-        )
+        # Ranges may be combined only with a strong validator (RFC 9110, section 15.3.7.3), or if a checksum verifies them.
+        can_combine_ranges = bool(kept.validator or self._spec.has_checksum)
+        # A link with a personal token often allows only a few requests.
+        may_have_quota = response.url == mirror.link and self._spec.listed is None and has_token(mirror.link)
+        if can_combine_ranges and not may_have_quota:
+            mirror.allows_more_requests = True
         await self._remember(mirror, kept)
 
     def _check_listed_size(self, size: int | None) -> None:
@@ -428,16 +465,16 @@ class RemoteFile:
             raise GatewayError(retry.WRONG_SIZE, message("failure.listed_size", listed=listed, sent=size))
 
     async def _add_validators(self, mirror: Mirror, response: Response, known: Version, seen: Version) -> Version:
-        """Return the version of a part that has come without validators. Raises `GatewayError`.
+        """Return the version of a partial response that has come without an ETag or date, by making a further request.
 
-        Some servers leave them out because If-Range has matched, others always. The response must stay open meanwhile, or it
-        could be newer than the answer.
+        Some servers leave these headers out because If-Range has matched, others always. The response must stay open meanwhile,
+        or its replacement could be newer than the version that was fetched. Raises `GatewayError`.
         """
         try:
             whole = await self._fetch_version(mirror, response)
         except GatewayError:
             if known.validator and mirror.knows_if_range:
-                whole = known  # the server may allow only one connection, so If-Range has to be enough
+                whole = known  # The server may allow only one connection, so the matched If-Range must do.
             elif self._spec.has_checksum:
                 whole = seen
             else:
@@ -460,7 +497,7 @@ class RemoteFile:
         """Name the file as a browser does, and look up the version of its partial data."""
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
         if self._spec.follows_metalink and _is_metalink(name, response):
-            # The node recognizes it by this name. The requested one is for the file that it lists.
+            # The node recognizes a Metalink by this name. The name that the user has chosen is for the file that it lists.
             self.name, self._is_named = METALINK_NAME, True
             return
         if disposition or response.url != mirror.link or staging_name(name) != name:
@@ -478,7 +515,7 @@ class RemoteFile:
             is_encoded = encoding_of(response.headers) in ("gzip", "x-gzip", "deflate")
             if is_encoded and not self._is_wanted_as_sent(response):
                 await response.decompress()
-            # An error page in place of such a file may be compressed, too.
+            # A file that is saved as sent may still be a compressed error page, so its first bytes are decoded for the check.
             may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
             await response.read_head(decoded=is_encoded and may_be_page)
         return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
@@ -490,7 +527,7 @@ class RemoteFile:
         """
         if self._spec.listed_size is not None and response.extent.size:
             return response.extent.size == self._spec.listed_size
-        links = [response.url, *(one.link for one in self.mirrors)]
+        links = [response.url, *(mirror.link for mirror in self.mirrors)]
         names = [self.name, self.final_name, *map(name_of_url, links)]
         if any(map(is_compressed, names)) or media_type_of(response.headers).endswith("gzip"):
             return True
@@ -500,9 +537,10 @@ class RemoteFile:
         return bool(response.extent.size and self._spec.has_checksum and not expects_gzip)
 
     def _check_page(self, mirror: Mirror, response: Response, seen: Version, *, is_named: bool) -> None:
-        """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file.
+        """Raise `GatewayError` for an error page or placeholder, so that it doesn't count as a new version of the file.
 
-        For the first response to a task's own link, only set `page`. The download goes on, because that is only a guess.
+        A new version would discard the partial file. For the first response to a task's own link, only set `page`: that is just
+        a guess, so the download goes on. `is_named` says that the response gives a file name.
         """
         if self._session.options.get(KEEP_PAGE) == "true":
             return
@@ -513,24 +551,30 @@ class RemoteFile:
         is_page = is_blank or error_pages.is_page(
             name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
         )
-        if first and not (seen.head and seen.head == first.head):
+        begins_as_before = first and seen.head and seen.head == first.head
+        if first and not begins_as_before:
             is_redirected = response.url != mirror.link
-            is_placeholder = error_pages.replaces(self.name, size, seen.media_type, seen.size, redirected=is_redirected)
+            is_placeholder = error_pages.is_placeholder(
+                self.name, size, seen.media_type, seen.size, redirected=is_redirected
+            )
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
-                raise self._got_page(response, seen)
+                raise self._page_error(response, seen)
         elif self._spec.has_checksum or self._spec.listed_size is not None or 0 < seen.size == self._spec.metalink_size:
             return
-        elif _replaces_listed(mirror.link, response, seen, is_page=is_page) if self._spec.listed else is_page:
-            if self._spec.in_metalink:
-                raise self._got_page(response, seen)  # another mirror may have the file
-            self.page = error_pages.summary_of(response.head, seen.media_type)
+        else:
+            if self._spec.listed:
+                is_page = _replaces_listed(mirror.link, response, seen, is_page=is_page)
+            if is_page and self._spec.in_metalink:
+                raise self._page_error(response, seen)  # Another mirror may have the file.
+            if is_page:
+                self.page = error_pages.summary_of(response.head, seen.media_type)
         is_html = seen.media_type in error_pages.HTML or (
             not seen.media_type and error_pages.begins_with_tag(response.head)
         )
         if is_html and not (first or is_named or self._spec.listed):
             self.html_link = mirror.link
 
-    def _got_page(self, response: Response, seen: Version) -> GatewayError:
+    def _page_error(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)
         return GatewayError(retry.WEB_PAGE, message("failure.web_page", name=self.name, text=text))
 
@@ -588,7 +632,7 @@ class RemoteFile:
             with_head = seen if seen.head else await fetch_version()
             if has_same_head(known, with_head):
                 return without_differences(kept, seen)
-        raise self._changed(mirror)
+        raise self._change_error(mirror)
 
     async def _confirm_mirror(
         self, mirror: Mirror, known: Version, seen: Version, fetch_version: FetchVersion
@@ -606,7 +650,7 @@ class RemoteFile:
             if not head:
                 raise UnconfirmedMirror(name_of_server(mirror.link))
         if not is_confirmed(seen, whole, head):
-            raise self._changed(mirror)
+            raise self._change_error(mirror)
         return whole
 
     async def _fetch_head_hash(self, keys: set[str]) -> str:
@@ -647,7 +691,8 @@ class RemoteFile:
             self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)
             return seen
 
-    def _changed(self, mirror: Mirror) -> GatewayError:
+    def _change_error(self, mirror: Mirror) -> GatewayError:
+        """Return the error for a file that has changed: during this attempt, or since the attempt that left a partial file."""
         if self._has_sent or self.name not in self._record.partial_files:
             return GatewayError(retry.RANGE_MISMATCH, "failure.range_mismatch")
         return GatewayError(retry.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
@@ -674,7 +719,10 @@ def _is_metalink(name: str, response: Response) -> bool:
 
 
 def _ways_to(mirror: Mirror) -> Iterator[tuple[str, int]]:
-    """Yield `address` and `plain_hops` for each try. An address that was signed without a range is usually good for all."""
+    """Yield the `address` and `plain_hops` (see `OriginSession.get`) of each try to open a range.
+
+    The link is first followed without the Range header, because a URL that was signed without a range usually works for all.
+    """
     if mirror.address:
         yield mirror.address, 0
     usual = 0 if mirror.signs_ranges else mirror.redirects
@@ -683,11 +731,11 @@ def _ways_to(mirror: Mirror) -> Iterator[tuple[str, int]]:
 
 def _replaces_listed(link: str, response: Response, seen: Version, *, is_page: bool) -> bool:
     """Return whether a response is a page in place of a folder's file, such as a login or the index of a subfolder."""
-    # A folder may have any content under any name, but its server takes the media type from that name.
+    # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
     if seen.media_type not in error_pages.HTML or not (is_page or error_pages.begins_with_tag(response.head)):
         return False
     name, final = (decoded(split(url).path.rpartition("/")[2]) for url in (link, response.url))
     if final not in (name, name.removesuffix(".html")):  # some servers hide this extension
         return True
-    # Only a date shows that it is a file: web frameworks give an ETag to every page.
+    # Only a modification date shows that the response is a real file: web frameworks give an ETag to every page.
     return not error_pages.names_page(name) and (is_binary(name) or not seen.last_modified)

@@ -6,11 +6,14 @@ import socket
 import threading
 
 MAX_LOOKUPS = 16
-"""Concurrent lookups. Further ones fail immediately."""
+"""The most name lookups that run at once. Further lookups fail immediately."""
 
 
 class Resolver:
-    """System lookups can't be cancelled, so each runs in a daemon thread and counts until it ends."""
+    """Looks up host names with the system's resolver, each in a daemon thread of its own.
+
+    Such a lookup can't be cancelled, so it counts toward `MAX_LOOKUPS` until it ends, even if its caller has given up.
+    """
 
     def __init__(self) -> None:
         self._pending = 0

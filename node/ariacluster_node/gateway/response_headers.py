@@ -1,4 +1,4 @@
-"""Read sizes, ranges, dates and delays from the headers of a response. Sections are those of RFC 9110."""
+"""Read sizes, ranges, dates and delays from the headers of a response. Section numbers refer to RFC 9110."""
 
 import re
 from collections.abc import Mapping
@@ -15,7 +15,8 @@ _REMAINING = re.compile(r"\b(?:r|remaining)=([0-9]{1,18})")
 _RESET = re.compile(r"\b(?:t|reset)=([0-9]{1,18})")
 
 _EPOCH_S = 1_000_000_000
-"""A reset beyond this number is a time, not a delay; a thousand times beyond, it is one in milliseconds."""
+"""The value from which the reset of a rate limit is read as seconds since the epoch, and not as a delay. From a thousand times
+this value, it is read as milliseconds since the epoch."""
 
 
 class Extent(NamedTuple):
@@ -36,16 +37,20 @@ def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
     start, stop, size = int(found[1]), int(found[2]) + 1, int(found[3]) if found[3] else None
     if size and length == size - start == stop - start - 1:  # a script has given the size as the last position
         stop = size
-    if start < stop <= (stop if size is None else size) and length in (None, stop - start):
-        return Extent(start, stop - start, size if status == 206 or start else size or stop)
-    return None if status == 206 or start else Extent(0, length, length)
+    is_partial = status == 206 or start > 0
+    is_within_file = start < stop and (size is None or stop <= size)
+    if is_within_file and length in (None, stop - start):
+        return Extent(start, stop - start, size if is_partial else (size or stop))
+    return None if is_partial else Extent(0, length, length)
 
 
 def media_type_of(headers: Mapping[str, str]) -> str:
+    """Return the media type in Content-Type, in lower case and without parameters: `text/html`. Empty if there is none."""
     return headers.get("Content-Type", "").partition(";")[0].strip().lower()[:100]
 
 
 def encoding_of(headers: Mapping[str, str]) -> str:
+    """Return the Content-Encoding in lower case; empty if the body is not encoded."""
     return headers.get("Content-Encoding", "").strip().lower().removeprefix("identity")[:20]
 
 
@@ -59,26 +64,40 @@ def retry_after_of(headers: Mapping[str, str], now: int) -> int:
     text, now = headers.get("Retry-After", "").strip(), server_time(headers, now)
     if seconds := _NUMBER.fullmatch(text):
         delay = int(seconds[1]) * 1000
+    elif until := parse_date(text):
+        delay = until - now
     else:
-        delay = until - now if (until := parse_date(text)) else _rate_limit_delay(headers, now)
+        delay = _rate_limit_delay(headers, now)
     return min(max(0, delay), MAX_RETRY_AFTER_MS)
 
 
 def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
-    """Read the forms of draft-ietf-httpapi-ratelimit-headers, and the older `X-RateLimit` headers."""
+    """Return the ms until all used-up rate limits in the headers are reset; 0 if none is used up.
+
+    This reads the forms of draft-ietf-httpapi-ratelimit-headers, and the older `X-RateLimit` headers.
+    """
     field = ",".join(value for name, value in headers.items() if name.lower() == "ratelimit")
     # The newer drafts list several limits, each with its parameters. The older ones have the parameters of one.
     limits = field.split(",") if ";" in field else [field]
     for prefix in ("RateLimit", "X-RateLimit", "X-Rate-Limit"):
         text = headers.get(f"{prefix}-Reset-After") or headers.get(f"{prefix}-Reset", "")
         limits.append(f"r={headers.get(f'{prefix}-Remaining', '')};t={parse_date(text) or text}")
-    resets = [
-        int(reset[1])
-        for limit in limits
-        if (reset := _RESET.search(limit)) and not ((left := _REMAINING.search(limit)) and int(left[1]))
-    ]
-    delays = (n * 1000 if n < _EPOCH_S else n * 1000 - now if n < 1000 * _EPOCH_S else n - now for n in resets)
+    delays = []
+    for limit in limits:
+        reset, remaining = _RESET.search(limit), _REMAINING.search(limit)
+        has_requests_left = remaining and int(remaining[1]) > 0
+        if reset and not has_requests_left:
+            delays.append(_delay_until_reset(int(reset[1]), now))
     return max(delays, default=0)
+
+
+def _delay_until_reset(reset: int, now: int) -> int:
+    """Return the ms until a rate limit is reset. Servers give `reset` as a delay in seconds, or as a time in seconds or ms."""
+    if reset < _EPOCH_S:
+        return reset * 1000
+    if reset < 1000 * _EPOCH_S:
+        return reset * 1000 - now
+    return reset - now
 
 
 def parse_date(text: str) -> int:
@@ -90,6 +109,6 @@ def parse_date(text: str) -> int:
 def _parse_date(text: str) -> int:
     try:
         date = datetime.fromisoformat(text) if text[4:5] == "-" else parsedate_to_datetime(text)
-        return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)  # one form has no zone (section 5.6.7)
+        return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)  # asctime has no zone (section 5.6.7).
     except (ValueError, TypeError, OverflowError, IndexError):
         return 0

@@ -22,16 +22,18 @@ from ariacluster_node.gateway.remote_file import ByteRange
 log = structlog.get_logger()
 
 IDLE_TIMEOUT_S = 60.0
-"""Time for the next request. aria2 keeps an idle connection for 15 s."""
+"""The longest wait for the next request on a connection. aria2 keeps an idle connection for 15 s."""
 
 MAX_IDLE = 1024
-"""Connections that serve no download. Any program can connect, and aria2 may start 1,000 downloads at once."""
+"""The most connections that may wait for a request. Any local program can connect, and aria2 may start 1,000 downloads at
+once."""
 
 MAX_CONNECTIONS = 6000
-"""Each takes two of the node's 16,384 file descriptors."""
+"""The most connections that serve downloads at once. Each takes two of the node's 16,384 file descriptors."""
 
 SEND_BUFFER_BYTES = 256 * 1024
-"""The kernel would grow it to megabytes, which are downloaded in vain when aria2 closes the connection."""
+"""The size of the socket buffer toward aria2. The kernel would grow it to megabytes, which are downloaded in vain when aria2
+closes the connection."""
 
 _REQUEST = re.compile(r"(CONNECT|GET|HEAD) (\S+) HTTP/1\.[01]\r\n")
 _RANGE = re.compile(r"\r\nRange: bytes=([0-9]{1,19})-([0-9]{0,19})\r")
@@ -39,7 +41,10 @@ _LOGIN = re.compile(r"\r\nProxy-Authorization: Basic ([A-Za-z0-9+/]{44})\r")
 
 
 class Gateway:
-    """Serves the downloads between `open` and `close`. The port is opened for the first one."""
+    """The proxy server on loopback that answers aria2's requests for the downloads registered with `open`.
+
+    It starts to listen when the first download is registered.
+    """
 
     def __init__(self) -> None:
         self._downloads: dict[str, GatewayDownload] = {}
@@ -49,7 +54,7 @@ class Gateway:
         self._idle: dict[asyncio.Task[None], None] = {}
         """The handlers of connections that wait for a request, the oldest first."""
         self._busy: dict[asyncio.Task[None], str] = {}
-        """The other handlers, with the token of their download."""
+        """The handlers of connections that are answering a request, with the token of their download."""
 
     async def open(self, download: GatewayDownload) -> str:
         """Serve a download, and return the URL of the proxy that aria2 must use for it."""
@@ -92,10 +97,12 @@ class Gateway:
 
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         if len(self._idle) >= MAX_IDLE:
-            del self._idle[oldest := next(iter(self._idle))]
+            oldest = next(iter(self._idle))
+            del self._idle[oldest]
             oldest.cancel()
         if len(self._busy) >= MAX_CONNECTIONS:
-            del self._busy[greediest := oldest_of_greediest(self._busy)]
+            greediest = oldest_of_greediest(self._busy)
+            del self._busy[greediest]
             greediest.cancel()
         handler = asyncio.create_task(self._serve(reader, writer))
         handler.add_done_callback(forget)
@@ -122,8 +129,8 @@ class Gateway:
         if method == "CONNECT" and target.endswith(f"{DOMAIN}:80"):
             writer.write(CONNECTED)
             return True
-        path, login = PATH.fullmatch(target), _LOGIN.search(head)
-        token = path[1] if path else base64.b64decode(login[1])[:-1].decode("latin-1") if login else ""
+        path = PATH.fullmatch(target)
+        token = path[1] if path else _token_in_login(head)
         if (download := self._downloads.get(token)) is None or (handler := asyncio.current_task()) is None:
             return False
         self._idle.pop(handler, None)
@@ -142,7 +149,7 @@ class Gateway:
                 writer.write(_head(error.status, {"Content-Length": "0", "Connection": "close"}))
             return False
         with contextlib.closing(reply), contextlib.suppress(GatewayError):
-            if method == "HEAD":  # a dry run. The server has got a GET, because many refuse HEAD.
+            if method == "HEAD":  # aria2 makes a dry run. The server has got a GET, because many refuse HEAD.
                 length = {} if reply.length is None else {"Content-Length": str(reply.length)}
                 writer.write(_head(reply.status, {**reply.headers, **length, "Connection": "close"}))
                 return False
@@ -150,11 +157,14 @@ class Gateway:
             self._busy.pop(handler, None)
             self._idle[handler] = None
             return True
-        return False  # without the rest or the last chunk, aria2 knows that the body has broken off
+        return False  # The body has broken off. Closing the connection before its end tells aria2 so.
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
-    """Cancels the handler when aria2 hangs up, which it does whenever it has all that it needs from a response."""
+    """A connection from aria2, which cancels its handler when aria2 hangs up.
+
+    aria2 hangs up whenever it has all that it needs from a response.
+    """
 
     _handler: asyncio.Task[None] | None = None
 
@@ -165,7 +175,7 @@ class _Protocol(asyncio.StreamReaderProtocol):
         super().__init__(asyncio.StreamReader(), start)
 
     def eof_received(self) -> bool:
-        return False  # closes the connection
+        return False  # This makes asyncio close the connection.
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(None)
@@ -175,20 +185,33 @@ class _Protocol(asyncio.StreamReaderProtocol):
 
 def _range_in(head: str) -> ByteRange:
     found = _RANGE.search(head)
-    return ByteRange(int(found[1]), int(found[2]) + 1 if found[2] else None) if found else ByteRange()
+    if found is None:
+        return ByteRange()
+    return ByteRange(int(found[1]), int(found[2]) + 1 if found[2] else None)
+
+
+def _token_in_login(head: str) -> str:
+    """Return the download's token that aria2 sends as the proxy's user name; empty if the request has none."""
+    login = _LOGIN.search(head)
+    return base64.b64decode(login[1])[:-1].decode("latin-1") if login else ""
 
 
 def _head(status: int, headers: dict[str, str]) -> bytes:
-    return "".join([f"HTTP/1.1 {status} -\r\n", *(f"{k}: {v}\r\n" for k, v in headers.items()), "\r\n"]).encode()
+    return "".join(
+        [f"HTTP/1.1 {status} -\r\n", *(f"{name}: {value}\r\n" for name, value in headers.items()), "\r\n"]
+    ).encode()
 
 
 async def _send(reply: Reply, writer: asyncio.StreamWriter) -> None:
-    """Send a response. It has a length if aria2 may ask for ranges, because it doesn't check that of a chunked one."""
+    """Send a response to aria2: with Content-Length if its length is known, and chunked otherwise.
+
+    A range needs a length, because aria2 doesn't check the range of a chunked response.
+    """
     is_chunked = reply.length is None
     framing = {"Transfer-Encoding": "chunked"} if is_chunked else {"Content-Length": str(reply.length)}
     head = _head(reply.status, {**reply.headers, **framing})
     async for block in reply.blocks:
-        # A small file takes one system call, after each of which this thread must get Python's global lock back.
+        # The head is sent with the first block, because after each system call this thread must wait for the GIL again.
         writer.write(head + (b"%x\r\n%b\r\n" % (len(block), block) if is_chunked else block))
         head = b""
         await writer.drain()

@@ -1,6 +1,6 @@
-"""Fetch the small files of a group without aria2: each in one response, over kept connections and through relays.
+"""Fetch the small files of a group without aria2: each in one response, over reused connections and through relays.
 
-All connections take the next file from one queue, so a faster uplink brings more of them.
+All connections take the next file from one queue, so a faster uplink brings more files.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -50,39 +51,39 @@ log = structlog.get_logger()
 FIRST_CONNECTIONS, MAX_CONNECTIONS = 8, 32
 """Connections of this node to one server, at first and at most. A relay stays at the first number."""
 
-WINDOW_S, WINDOW_ROUNDS = 0.1, 4
+WINDOW_S, WINDOW_FILES = 0.1, 4
 """A speed is measured for at least this long, and over this many files per connection."""
 
 MIN_GAIN = 1.2
-"""Twice the connections must be this much faster. A smaller difference is often chance."""
+"""The factor by which doubling the connections must raise the speed, or it is undone. A smaller gain is often chance."""
 
 MAX_BUSY_SHARE = 0.8
-"""If the process computes for more of its time, further connections would only wait for the GIL."""
+"""The fraction of CPU time above which the process adds no connections, because they would only wait for the GIL."""
 
 MAX_STARTS = 4
-"""Requests that start in one round of the event loop. Otherwise all connections would run in step, and each round would take
-as long as all their responses together. An API request needs about ten rounds."""
+"""The most requests that start in one iteration of the event loop. Otherwise all connections would run in step, and each
+iteration would take as long as all their responses together. That would delay API requests, which need about ten iterations."""
 
 REQUEST_BYTES = 16 * 1024
-"""A request counts as this many bytes of speed, so that tiny files count, too."""
+"""The bytes that each request adds to the measured speed, so that tiny files count, too."""
 
 MAX_RELAY_SLOWDOWN = 4
-"""A relay loses a file after `PATIENCE_S`, and this multiple of the longest time that a file has taken without a relay."""
+"""A relay's timeout for a file is `PATIENCE_S` plus this multiple of the longest time that a file has taken without a relay."""
 
 MAX_HASHED_IN_LOOP = 128 * 1024
-"""Bytes. Hashing them takes about as long as handing them to a thread."""
+"""The largest file, in bytes, that is hashed in the event loop. Handing it to a thread would take about as long."""
 
 _MAX_ANSWER_BYTES = MAX_SMALL_BYTES + 4096
-"""A relay's answer has a file and its validator."""
+"""The largest answer of a relay: a small file, and room for its validator."""
 
 _REFUSALS = (TRY_AGAIN, 403)
-"""Some servers close the connection or answer 403 when a client has too many."""
+"""The statuses that may mean too many connections: some servers close the connection or answer 403 then."""
 
 _BUSY = (429, 503)
 """Statuses that may only mean too many requests at a time, unless the server also says how long to wait."""
 
 _NO_RECORD = VersionRecord(Path())
-"""A small file has no partial data, so this is never loaded or saved."""
+"""An empty version record that is never loaded or saved, because a small file has no partial data."""
 
 _DIGEST = re.compile(r"(?i)(?:^|,)\s*(md5|sha(?:-(?:1|224|256|384|512))?)=([A-Za-z0-9+/=]+)")
 
@@ -96,7 +97,10 @@ Admit = Callable[[int], Awaitable[None]]
 
 
 async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> SmallFile | None:
-    """Implement `Connection.fetch` on this node's own uplink, for an entry that `may_be_small`."""
+    """Download a small file over this node's own uplink, and verify it. Return None if aria2 must download it instead.
+
+    The entry must have passed `may_be_small`. Raises `GatewayError`.
+    """
     name = entry.path.rpartition("/")[2]
     spec = FileSpec(name, has_checksum=entry.checksum is not None, listed=Listed(size=entry.size))
     remote = RemoteFile(session, _NO_RECORD, [_link_of(entry, session)], spec)
@@ -126,7 +130,7 @@ def _modified_in(headers: Mapping[str, str]) -> int:
 
 
 def may_be_small(entry: Entry, options: Mapping[str, str]) -> bool:
-    """Return whether the entry is worth a request. Only aria2 knows mirrors and dry runs."""
+    """Return whether an entry may be fetched without aria2: a small HTTP file without mirrors, and not in a dry run."""
     if entry.mirrors or options.get("dry-run") == "true":
         return False
     return (entry.size or 0) <= MAX_SMALL_BYTES and split(entry.url).scheme in ("http", "https")
@@ -151,7 +155,7 @@ async def _read(body: Body, max_bytes: int, admit: Admit) -> bytes | None:
 
 
 async def _check(data: bytes, entry: Entry) -> None:
-    """Raise `GatewayError` if the file contradicts its entry."""
+    """Raise `GatewayError` if the file has another size or checksum than its entry."""
     if entry.size not in (None, len(data)):
         raise GatewayError(retry.WRONG_CHECKSUM, message("failure.listed_size", listed=entry.size, sent=len(data)))
     if entry.checksum:
@@ -172,7 +176,7 @@ async def _check_sum(data: bytes, checksum: str) -> None:
 
 def _checksum_in(headers: Mapping[str, str]) -> str:
     """Return the strongest checksum in the header `Digest` (RFC 3230), which aria2 verifies, too. Empty if there is none."""
-    if "Digest" not in headers or "Content-Encoding" in headers:  # a digest is that of the bytes as they were sent
+    if "Digest" not in headers or "Content-Encoding" in headers:  # The digest would describe the encoded bytes.
         return ""
     checksums = []
     for name, value in _DIGEST.findall(headers["Digest"]):
@@ -186,29 +190,42 @@ def _checksum_in(headers: Mapping[str, str]) -> str:
 # -- connections -----------------------------------------------------------------------------------------------------
 
 
+class _Baseline(NamedTuple):
+    """A number of connections and the speed that they have reached, with which a higher number is compared."""
+
+    connections: int
+    speed: float
+
+
 class ConnectionLimit:
-    """The number of connections to a server. It doubles on trial, and stays so if that is faster. Times in seconds."""
+    """The number of connections to use for a server. It is doubled on trial, and keeps the new value if that is faster.
+
+    It never exceeds `ceiling`. All times are in seconds.
+    """
 
     def __init__(self, ceiling: int, now: float, cpu_time: Callable[[], float] = time.process_time) -> None:
         self._cpu_time = cpu_time
         self.value = min(FIRST_CONNECTIONS, ceiling)
         self._ceiling = ceiling
-        self._before_trial: tuple[int, float] | None = None
-        """The value and its speed, while a higher one is on trial."""
+        self._before_trial: _Baseline | None = None
+        """The previous number of connections and its speed, while a higher number is on trial; else None."""
         self._next_trial = now
         self._backoff = Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
         self._start_window(now)
 
     @property
     def is_raised(self) -> bool:
-        """The node has added connections that nobody has asked for."""
+        """Whether a trial has raised the limit above its starting value."""
         return self.value > FIRST_CONNECTIONS or self._before_trial is not None
 
     def count_file(self, size: int, now: float, *, has_backlog: bool) -> None:
-        """Note a file that has arrived. `has_backlog`: others wait for a connection."""
+        """Note that a file of `size` bytes has arrived, and start or end a trial if enough has been measured.
+
+        `has_backlog` says that other files wait for a connection.
+        """
         self._files += 1
         self._bytes += size + REQUEST_BYTES
-        if self._files < WINDOW_ROUNDS * self.value or now - self._since < WINDOW_S:
+        if self._files < WINDOW_FILES * self.value or now - self._since < WINDOW_S:
             return
         speed = self._bytes / (now - self._since)
         is_busy = self._cpu_time() - self._cpu_since > MAX_BUSY_SHARE * (now - self._since)
@@ -221,13 +238,16 @@ class ConnectionLimit:
             self._before_trial = None
             self._backoff.reset()
         if has_backlog and not is_busy and self.value < self._ceiling and now >= self._next_trial:
-            self._before_trial = self.value, speed
+            self._before_trial = _Baseline(self.value, speed)
             self.value = min(2 * self.value, self._ceiling)
 
     def count_refusal(self, value: int, now: float) -> None:
-        """Note that the server has refused a request that began at this `value`. Several at once count as one."""
+        """Lower the limit, because the server has refused a request that began while the limit was `value`.
+
+        Several requests that are refused together lower it only once.
+        """
         if 1 < value <= self.value:
-            self._lower(self._before_trial[0] if self._before_trial else value // 2, now)
+            self._lower(self._before_trial.connections if self._before_trial else value // 2, now)
 
     def _lower(self, value: int, now: float) -> None:
         self.value, self._before_trial = value, None
@@ -240,25 +260,25 @@ class ConnectionLimit:
 
 
 class _Uplink:
-    """This node's own uplink, or a relay."""
+    """A way to the server, with its connections in use: this node's own uplink, or a relay."""
 
     def __init__(self, node: str) -> None:
         self.node = node
         self.used = 0
-        """Connections that are taken."""
+        """The number of connections on this uplink that are in use."""
         self.not_before = 0.0
         """Loop time until which a relay that has failed gets no file."""
         self.backoff = Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
 
 
 class _Client:
-    """Implement `SmallFileClient`."""
+    """The `SmallFileClient` of one group. It hands out connections on this node's uplink and on those of relays."""
 
     def __init__(self, session: OriginSession, balancer: UplinkBalancer, request: ClientRequest) -> None:
         self._session, self._balancer, self._request = session, balancer, request
         given = (session.options.get(name) for name in ("split", "max-connection-per-server"))
         self._max_total = min((int(value) for value in given if value), default=math.inf)
-        """The user's limit, which includes the connections of relays."""
+        """The user's limit for the connections to the server, including those of relays."""
         self._limit = ConnectionLimit(int(min(MAX_CONNECTIONS, self._max_total)), loop_time())
         self._direct = _Uplink(DIRECT)
         self._used = 0
@@ -281,14 +301,15 @@ class _Client:
             self._release(connection)
 
     async def _take(self, queue: deque[asyncio.Future[_Uplink]]) -> _Uplink:
-        turn: asyncio.Future[_Uplink] = asyncio.get_running_loop().create_future()
-        queue.append(turn)
+        """Wait in `queue` for a free connection, and return the uplink that has it."""
+        granted: asyncio.Future[_Uplink] = asyncio.get_running_loop().create_future()
+        queue.append(granted)
         self._hand_out()
         try:
-            return await turn
+            return await granted
         except asyncio.CancelledError:
-            if not turn.cancel() and not turn.cancelled():
-                self._release(_Connection(self, turn.result()))
+            if not granted.cancel() and not granted.cancelled():
+                self._release(_Connection(self, granted.result()))
             raise
 
     def _release(self, connection: "_Connection") -> None:
@@ -298,19 +319,19 @@ class _Client:
             self._hand_out()
 
     def _hand_out(self) -> None:
-        """Give the free connections to those who wait."""
+        """Give the free connections to the waiting requests, first to those that need this node's own uplink."""
         for queue, relays in ((self._waiting_for_direct, []), (self._waiting, self._usable_relays())):
             while queue and self._used < self._max_total and (uplink := self._free_uplink(relays)):
-                if not (turn := queue.popleft()).cancelled():
+                if not (granted := queue.popleft()).cancelled():
                     self._count(uplink, 1)
-                    turn.set_result(uplink)
+                    granted.set_result(uplink)
 
     def _count(self, uplink: _Uplink, connections: int) -> None:
         uplink.used += connections
         self._used += connections
 
     def _free_uplink(self, relays: list[_Uplink]) -> _Uplink | None:
-        """Return the uplink with the fewest taken connections, of those that have a free one."""
+        """Return the least used uplink that has a free connection, among this node's own and `relays`; None if all are full."""
         best = self._direct if self._direct.used < self._limit.value else None
         for relay in relays:
             if relay.used < FIRST_CONNECTIONS and (best is None or relay.used < best.used):
@@ -318,7 +339,7 @@ class _Client:
         return best
 
     def _usable_relays(self) -> list[_Uplink]:
-        # A site may end a browser's session when a second address uses it.
+        # Relays get no entered cookies, because a site may end a login whose cookie comes from a second IP address.
         if self._balancer.relays is None or self._longest_s is None or self._session.has_entered_cookies:
             return []
         now, task_id = loop_time(), self._request.task_id
@@ -329,7 +350,7 @@ class _Client:
         return [relay for relay in self._relays if relay.not_before <= now]
 
     async def fetch(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
-        """Implement `Connection.fetch`."""
+        """Fetch a file through the connection's relay, or directly if it has none or that fails. See `Connection.fetch`."""
         if not may_be_small(entry, self._session.options):
             return None
         relay = connection.uplink
@@ -343,7 +364,7 @@ class _Client:
         try:
             file = await self._fetch_directly(connection, entry)
         except GatewayError:
-            if is_refused and relay.not_before < math.inf:  # the file is at fault, not the relay
+            if is_refused and relay.not_before < math.inf:  # This node fails too, so the relay was not at fault.
                 relay.not_before = 0.0
                 relay.backoff.reset()
             raise
@@ -352,7 +373,10 @@ class _Client:
         return file
 
     async def _fetch_directly(self, connection: "_Connection", entry: Entry) -> SmallFile | None:
-        """Request the file. If the server seems to refuse so many connections, that is not the file's try."""
+        """Fetch a file over this node's own uplink.
+
+        If the server seems to refuse so many connections, lower the limit and repeat the request, instead of failing the file.
+        """
         while True:
             if connection.uplink is not self._direct:
                 self._release(connection)
@@ -392,13 +416,14 @@ class _Client:
             return None
         await _check(file.data, entry)
         if entry.size is None and not (entry.checksum or file.validator):
-            raise Conflict("relay.refused")  # it may be the login page of the relay's network
+            raise Conflict("relay.refused")  # Nothing shows that it isn't the login page of the relay's network.
         relay.backoff.reset()
         self._balancer.relayed_files.count(len(file.data))
         return file._replace(is_relayed=True)
 
     def _pause(self, relay: _Uplink, error: Exception) -> None:
-        if relay.not_before <= loop_time():  # its other requests fail at the same time
+        """Give a relay that has failed no files for a while."""
+        if relay.not_before <= loop_time():  # A relay's requests fail together, which counts once.
             reason = error.detail if isinstance(error, AriaClusterError) else type(error).__name__
             log.info("relay left out", task=self._request.task_id, node=relay.node, reason=reason)
             relay.not_before = loop_time() + relay.backoff.next_delay()
@@ -411,24 +436,25 @@ class _Client:
 
 
 class _Connection:
-    """Implement `Connection`. `uplink` is None while it waits for another one."""
+    """A `Connection` that a `_Client` has handed out."""
 
     def __init__(self, client: _Client, uplink: _Uplink) -> None:
         self._client = client
         self.uplink: _Uplink | None = uplink
+        """The uplink that this connection uses; None while it waits for another uplink, and after its release."""
 
     async def fetch(self, entry: Entry) -> SmallFile | None:
         return await self._client.fetch(self, entry)
 
 
 class HttpSmallFiles:
-    """Opens the clients for small files."""
+    """Creates the clients that fetch the small files of groups over HTTP."""
 
     def __init__(self, network: OriginNetwork, clock: Clock, balancer: UplinkBalancer) -> None:
         self._network, self._clock, self._balancer = network, clock, balancer
 
     def open(self, request: ClientRequest) -> SmallFileClient:
-        """Implement `SmallFileClients`."""
+        """Return a new client for the small files of one group."""
         spec = request.spec
         session = OriginSession(
             self._network, self._clock, spec.urls, spec.headers, spec.options, request.local_servers

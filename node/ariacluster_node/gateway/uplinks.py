@@ -1,11 +1,11 @@
 """Spread aria2's connections over this node's uplink and those of idle nodes, which act as relays.
 
 aria2 doesn't notice. Each of its requests is a `Part`, which can continue on another uplink at any byte. So relays share the
-download's connections, and the part of a relay that fails goes on here. A new part takes the uplink with the fewest
-connections, unless another one is much faster. That keeps all uplinks busy, because aria2 splits the ranges that lag behind.
+download's connections, and if a relay fails, its part goes on elsewhere. A new part takes the uplink with the fewest
+connections, unless another uplink is much faster. That keeps all uplinks busy, because aria2 splits the ranges that lag behind.
 
-A link may expire or be used up at any time, while its open responses go on. So a part makes one request, and keeps its
-response until the next uplink has one.
+A link may expire or be used up at any time, while its open responses go on. So a part makes one request, and when it moves, it
+keeps that response until the new uplink has got a response, too.
 """
 
 import asyncio
@@ -30,35 +30,41 @@ log = structlog.get_logger()
 T = TypeVar("T")
 
 DIRECT = ""
-"""In place of a relay's node id: this node's own uplink."""
+"""Stands for this node's own uplink, in place of a relay's node id."""
 
 PIECE_BYTES = 1024 * 1024
-"""aria2 splits only a larger file."""
+"""aria2's piece size. Only a larger file is split over several connections, and so can use relays."""
 
 BALANCE_INTERVAL_S = 0.05
 
 MIN_REMAINING_S = 0.5
-"""A part that ends sooner gains nothing from a new connection."""
+"""A part that will end within this time is not moved, because it would gain nothing from a new connection."""
 
-PATIENCE_S, MIN_SPEED_SHARE, MIN_SPEED = 5.0, 0.1, 1000
-"""A relay loses a part that falls this many seconds behind this share of a direct connection's speed, or this many bytes/s."""
+PATIENCE_S = 5.0
+"""A relay loses a part if it falls this many seconds behind the minimum speed that is expected of it."""
+
+MIN_SPEED_SHARE, MIN_SPEED = 0.1, 1000
+"""The minimum speed of a relay's connection: this fraction of a direct connection's speed, but at least this many bytes/s."""
 
 STALL_S = 1.0
-"""A relay has failed if it was silent for this long when a part leaves it. Otherwise it would get the next part at once."""
+"""A relay counts as failed if it had been silent for this long when a part moved away. Otherwise the stalled relay would get
+the next part at once."""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 2.0, 300.0
 """Time until a relay that has failed is asked for the same link again. It doubles with each failure."""
 
 CLOSE_S = 0.1
-"""Time for the end of a connection to reach the server, before the next one arrives there on another uplink."""
+"""The wait between closing a connection and opening the next on another uplink, so that the server never sees both."""
 
 
 class Body(Protocol):
-    """The response of a server or a relay."""
+    """The body of a response from a server or a relay."""
 
-    def blocks(self) -> AsyncIterator[bytes]: ...
+    def blocks(self) -> AsyncIterator[bytes]:
+        """Yield the body's bytes as they arrive."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release the connection, whether or not the body was read to its end."""
 
 
 class Relays(Protocol):
@@ -68,13 +74,16 @@ class Relays(Protocol):
         """Return the ids of the nodes that may relay for each task now, one per uplink. Tasks without any may be missing."""
 
     async def open(self, node: str, task_id: str, request: RelayRequest | FileRequest) -> Body:
-        """Return the file, or the beginning of the range. Raises `Conflict` if the server refuses that node or has another
-        version for it. This and the body raise other `AriaClusterError`s for temporary problems."""
+        """Ask the relay `node` for a small file or a range, and return the body of its answer.
+
+        The body may have only the beginning of a range. Raises `Conflict` if the server refuses that node or sends it another
+        version. For temporary problems, this method and the body raise other `AriaClusterError`s.
+        """
 
 
 @dataclass(slots=True)
 class UplinkShare:
-    """What one uplink contributes to a download: its bytes, its connections and its speed."""
+    """The contribution of one uplink to a download: its bytes, its connections and its speed."""
 
     downloaded: int = 0
     """The bytes that the uplink has brought so far."""
@@ -105,10 +114,11 @@ class UplinkShare:
 
 @dataclass(slots=True)
 class _RelayRecord:
-    """The backoff state of a relay for one link. `not_before` in loop time."""
+    """The experience with one relay for one link: whether it has worked, and when to try it again after a failure."""
 
     has_worked: bool = False
     not_before: float = 0.0
+    """The loop time before which the relay is not asked; infinite if the server has refused that node."""
     backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_PAUSE_S, MAX_PAUSE_S))
 
 
@@ -133,15 +143,20 @@ class DownloadUplinks:
         neither for a reader, nor for the moment in which a part moves to another uplink."""
         self.parts: list[Part] = []
         self.shares: defaultdict[str, UplinkShare] = defaultdict(UplinkShare)
+        """The contribution of each uplink, by its node id or `DIRECT`."""
         self.records: defaultdict[tuple[str, str], _RelayRecord] = defaultdict(_RelayRecord)
-        """By node and link."""
+        """The successes and failures of each relay, by node id and link."""
 
     @property
     def relayed_bytes(self) -> int:
+        """The bytes that all relays together have brought."""
         return sum(share.downloaded for node, share in self.shares.items() if node != DIRECT)
 
     def set_relays(self, relays: Sequence[str]) -> None:
-        """Note which nodes may relay now. One that comes back needs no pause: it has failed because it was busy or away."""
+        """Note which nodes may relay now.
+
+        A node that becomes available again is used at once, because its earlier failures came from being busy or offline.
+        """
         before, self.relays = self.relays, relays
         if new := set(relays).difference(before):
             for (node, _), record in self.records.items():
@@ -152,27 +167,34 @@ class DownloadUplinks:
                 self.on_change()
 
     def relays_for(self, file: RemoteFile, mirror: Mirror) -> list[str]:
-        """Return the nodes that may be asked for this link now."""
+        """Return the ids of the relays that may be asked for this mirror's link now."""
         if not (self.relays and mirror.sends_ranges and file.can_be_relayed(mirror)):
             return []
         return [node for node in self.relays if self.records[node, mirror.link].not_before <= loop_time()]
 
 
 class Part:
-    """The bytes of a file that aria2 has asked for with one request. `body`: the server's response, if it is open already.
+    """The range of a file that aria2 has asked for with one request. It can move to another uplink at any byte.
 
-    `node`: the uplink that is to bring them. `end`: where aria2 will hang up, because a later part begins there.
+    `body` is the server's response, if this node has opened it already.
     """
 
     def __init__(
         self, uplinks: DownloadUplinks, file: RemoteFile, mirror: Mirror, start: int, stop: int, body: Body | None
     ) -> None:
         self.uplinks, self.file, self.mirror = uplinks, file, mirror
-        self.position, self.end, self._stop = start, stop, stop
+        self.position = start
+        """The offset of the next byte that aria2 will get."""
+        self.end = stop
+        """The offset at which aria2 will hang up: the start of a later part, or else the end of the requested range."""
+        self._stop = stop
         self.node = DIRECT if body else min(self.choices, key=uplinks.balancer.load.__getitem__)
+        """The uplink that is to bring the next bytes: a relay's node id, or `DIRECT`."""
         self._body, self._blocks = body, body.blocks() if body else None
         self._body_node = self.node
+        """The uplink of the open response. It differs from `node` while the part moves."""
         self._patience_s = PATIENCE_S
+        """The seconds by which a relay may still fall behind before it loses this part."""
         self._waiting: asyncio.Timeout | None = None
         self._next_block: asyncio.Future[bytes] | None = None
         for other in uplinks.parts:
@@ -186,14 +208,19 @@ class Part:
 
     @property
     def choices(self) -> list[str]:
+        """The uplinks that this part may use now, with this node's own first."""
         return [DIRECT, *self.uplinks.relays_for(self.file, self.mirror)]
 
     @property
     def remaining_s(self) -> float:
+        """The estimated time until the part ends, at the speed of its current uplink."""
         return (self.end - self.position) / max(1.0, self.uplinks.shares[self.node].part_speed)
 
     def move(self, node: str) -> None:
-        """Continue on another uplink. A relay may have stalled, so don't wait for its next block."""
+        """Continue on the uplink of `node`.
+
+        A wait for the old relay's next block is interrupted, because it may have stalled.
+        """
         self._count(-1)
         self.node, self._patience_s = node, PATIENCE_S
         self._count(1)
@@ -207,9 +234,9 @@ class Part:
         self.uplinks.parts.remove(self)
 
     async def blocks(self) -> AsyncIterator[bytes]:
-        """Yield the bytes. Raises `GatewayError` if the server fails this node."""
+        """Yield the part's bytes from whichever uplink it uses. Raises `GatewayError` only if this node's own request fails."""
         while self.position < self._stop:
-            # A server that is slow to respond is not the fault of the relay, which makes up to two requests.
+            # A relay makes up to two requests to open a range, and must not be blamed if the server is slow to respond.
             node, is_open = self.node, self._body and self._body_node == self.node
             due = loop_time() + (0 if is_open else 2 * self.mirror.latency_s)
             try:
@@ -231,6 +258,7 @@ class Part:
             yield block
 
     async def _read(self, node: str) -> bytes:
+        """Return the next block from the uplink of `node`, and open a response there first if the part has none."""
         if self._blocks and self._body_node == node and (block := await self._read_body(self._blocks)):
             return block
         if node == self._body_node or self.uplinks.has_connection_limit:
@@ -252,7 +280,7 @@ class Part:
         return reading.result()
 
     async def _unless_moved(self, work: Awaitable[T]) -> T:
-        """Return the result. Raises `TimeoutError` if the part moves meanwhile."""
+        """Await `work` and return its result. Raises `TimeoutError` if the part moves to another uplink meanwhile."""
         try:
             async with asyncio.timeout(None) as self._waiting:
                 return await work
@@ -272,8 +300,9 @@ class Part:
         return body
 
     def _leave_uplink(self, node: str, error: Exception) -> None:
+        """Move the part away from an uplink that has failed. If that is a relay, don't ask it for this link for a while."""
         record = self.uplinks.records[node, self.mirror.link]
-        if node != DIRECT and record.not_before <= loop_time():  # its other parts fail at the same time
+        if node != DIRECT and record.not_before <= loop_time():  # A relay's parts fail together, which counts once.
             reason = error.detail if isinstance(error, AriaClusterError) else "too slow"
             log.info("relay left out", task=self.uplinks.task_id, node=node, reason=reason)
             record.not_before = math.inf if isinstance(error, Conflict) else loop_time() + record.backoff.next_delay()
@@ -285,27 +314,32 @@ class Part:
         self.uplinks.balancer.load[self.node] += parts
 
     def _close_body(self) -> None:
-        if self._next_block and not self._next_block.cancel() and not self._next_block.cancelled():
-            self._next_block.exception()  # asyncio would log an error that nobody has looked at
+        if self._next_block:
+            was_running = self._next_block.cancel()
+            if not was_running and not self._next_block.cancelled():
+                self._next_block.exception()  # asyncio would log an error that nobody has looked at.
         if self._body:
             self._body.close()
         self._body = self._blocks = self._next_block = None
 
 
 class UplinkBalancer:
-    """Moves the parts of all downloads of this node to uplinks that have too few. `load`: the number of parts by node."""
+    """Spreads the connections of all downloads of this node over its own uplink and those of relays."""
 
     def __init__(self) -> None:
         self.relays: Relays | None = None
+        """Finds and calls the relays; None means that none are used. It is set after construction, because it needs the
+        cluster's state, which the node creates later than the downloader and this balancer."""
         self.load: Counter[str] = Counter()
+        """The number of open parts on each uplink, by its node id or `DIRECT`."""
         self.relayed_files = SpeedMeter()
-        """The small files of groups that relays have brought."""
+        """Measures the speed at which relays bring the small files of groups."""
         self._downloads: set[DownloadUplinks] = set()
 
     @property
     def relayed_speed(self) -> int:
         """Bytes per second that all relays bring."""
-        shares = (share for one in self._downloads for node, share in one.shares.items() if node != DIRECT)
+        shares = (share for download in self._downloads for node, share in download.shares.items() if node != DIRECT)
         return self.relayed_files.speed + sum(share.current_speed for share in shares)
 
     def watch(self, download: DownloadUplinks) -> None:
@@ -317,7 +351,7 @@ class UplinkBalancer:
             self._find_relays([download])
 
     def _find_relays(self, downloads: Collection[DownloadUplinks]) -> None:
-        available = self.relays.available([one.task_id for one in downloads]) if self.relays else {}
+        available = self.relays.available([download.task_id for download in downloads]) if self.relays else {}
         for download in downloads:
             download.set_relays(available.get(download.task_id, ()))
 
@@ -325,6 +359,7 @@ class UplinkBalancer:
         asyncio.get_running_loop().call_later(BALANCE_INTERVAL_S, self._balance, loop_time())
 
     def _balance(self, last_at: float) -> None:
+        """Measure the speeds since `last_at`, and move the parts that another uplink would serve better, the longest first."""
         self._downloads = {download for download in self._downloads if download.parts}
         if self._downloads:
             self._schedule()
@@ -332,7 +367,7 @@ class UplinkBalancer:
         for download in self._downloads:
             for share in download.shares.values():
                 share.measure(loop_time() - last_at)
-        parts = [part for one in self._downloads if one.relays for part in one.parts]
+        parts = [part for download in self._downloads if download.relays for part in download.parts]
         for part in sorted(parts, key=lambda part: -part.remaining_s):
             if part.mirror.sends_ranges and not part.mirror.error:
                 self.place(part)

@@ -1,4 +1,4 @@
-"""The versions of a download's partial files, in a file beside them."""
+"""Store which version of a file each partial download has, in a file beside the partial files."""
 
 import asyncio
 import contextlib
@@ -23,21 +23,22 @@ def key_of(links: Sequence[str]) -> str:
 
 
 class VersionRecord:
-    """One line of JSON for each change; the last line of a file counts.
+    """The stored versions of the partial files in one staging folder.
 
-    It is not synced. A partial file whose line was lost starts over, which is safe.
+    Each change appends a line of JSON, and the last line about a file counts. The record is not synced to disk: a partial file
+    whose line was lost starts over, which is safe.
     """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.versions: dict[str, Versions] = {}
-        """By file name, as of `load`."""
+        """The recorded versions by file name, as `load` has found them."""
         self.partial_files: set[str] = set()
-        """The files that aria2 will resume, as of `load`."""
+        """The names of the files that aria2 will resume, as `load` has found them."""
         self._appending = asyncio.Lock()
 
     def load(self) -> None:
-        """Read the folder. Blocking. Raises `OSError` or `Unavailable`."""
+        """Read the record, and find the folder's partial files. Blocking. Raises `OSError` or `Unavailable`."""
         with contextlib.suppress(FileNotFoundError):
             entries = {os.path.relpath(entry.path, self.folder): entry for entry in list_tree(self.folder)}
             # aria2 writes the control files of a Metalink before it has any byte.
@@ -51,8 +52,9 @@ class VersionRecord:
                             name, self.versions[name] = _LINE.decode(line)
 
     async def save(self, name: str, versions: Versions) -> None:
-        """Record the versions of a file. If the disk refuses that, it refuses the file's bytes, too."""
-        line = b"\n" + msgspec.json.encode((name, versions))  # an earlier line may be cut short
+        """Append the versions of the file `name`. A disk error is ignored, because writing the file itself fails then, too."""
+        # The line break comes first, in case the last line was cut short.
+        line = b"\n" + msgspec.json.encode((name, versions))
 
         def append() -> None:
             with contextlib.suppress(OSError), (self.folder / VERSIONS).open("ab") as file:

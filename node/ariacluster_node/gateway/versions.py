@@ -1,4 +1,4 @@
-"""Decide whether two responses belong to one version of a file. Sections are those of RFC 9110."""
+"""Decide whether two responses belong to the same version of a file. Section numbers refer to RFC 9110."""
 
 import re
 import zlib
@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of, parse_date, server_time
 
 MAX_ETAG_CHARS = 200
-"""A longer ETag is kept only as a checksum, and counts as weak."""
+"""The longest ETag that is stored as it is. A longer ETag is replaced by its CRC, and counts as weak."""
 
 FRESH_MS = 60_000
-"""A more recent date proves little: scripts send the current time, and a file may change twice in a second (8.8.2.2)."""
+"""The age below which a modification date doesn't identify a version: scripts send the current time, and a file may change
+twice in a second (section 8.8.2.2)."""
 
 MAX_ZONE_LAG_MS = 12 * 3_600_000
-"""No time zone is further behind GMT."""
+"""The furthest that any time zone is behind GMT."""
 
 _STRONG = re.compile(r'"[\x21\x23-\x7e]*"')
 _PARTS = re.compile(r'(?:etag:("[^"]*"))? ?(?:date:(.*))?')
@@ -61,16 +62,17 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def strong_etag(self) -> str:
+        """The ETag if it is strong and well-formed (section 8.8.3); else empty."""
         return self.etag if _STRONG.fullmatch(self.etag) else ""
 
     @property
     def strong_date(self) -> str:
-        """The modification date, unless it is too recent to identify the version."""
+        """The `Last-Modified` header; empty if that date is too recent to identify the version."""
         return self.last_modified if self.modified <= self.date - FRESH_MS else ""
 
     @property
     def validator(self) -> str:
-        """The strong validators as they are stored with a task; see `match`."""
+        """The strong ETag and date as they are stored with a task: `etag:"abc" date:Wed, 21 Oct …`. Either may be missing."""
         etag, date = self.strong_etag, self.strong_date
         return " ".join(part for part in (etag and f"etag:{etag}", date and f"date:{date}") if part)
 
@@ -108,7 +110,7 @@ class Case(Enum):
 
 
 class FileState(NamedTuple):
-    """What a download knows about one of its files when a response for that file arrives."""
+    """A download's knowledge about one of its files, at the moment when a response for that file arrives."""
 
     versions: Versions
     """The versions of the bytes that aria2 has."""
@@ -245,24 +247,31 @@ def compare(known: Version, seen: Version) -> Verdict:
         return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED
     if known.strong_etag and seen.strong_etag:
         return Verdict.CHECK_HEAD if known.strong_date and _differ(known.modified, seen.modified) else Verdict.SAME
-    # Without a date to compare with, a file that was modified after the download began is still another one.
-    if _differ(known.modified, seen.modified) or (not known.modified and 0 < known.date < seen.modified):
+    # If the earlier response had no modification date, one that lies after that response still shows that the file has changed.
+    is_modified_since = not known.modified and 0 < known.date < seen.modified
+    if is_modified_since or _differ(known.modified, seen.modified):
         is_fresh = not (known.strong_date or seen.strong_date)
         # A script that labels its local time as GMT sends dates that seem hours old.
-        may_be_local_time = _have_one_age(known, seen) and seen.date - seen.modified < MAX_ZONE_LAG_MS + FRESH_MS
+        may_be_local_time = _have_same_age(known, seen) and seen.date - seen.modified < MAX_ZONE_LAG_MS + FRESH_MS
         return Verdict.CHECK_DATE if is_fresh or may_be_local_time else Verdict.CHANGED
     return Verdict.SAME
 
 
 def without_differences(known: Version, seen: Version) -> Version:
-    """Return `known` without the validator that differs although the file is the same; see `Verdict.CHECK_HEAD`."""
+    """Return `known` without the ETag or date in which `seen` differs.
+
+    This is for a file whose first bytes have shown that it is the same, so that this validator is useless.
+    """
     if _differ(known.opaque_etag, seen.opaque_etag):
         return replace(known, etag="", is_unsteady=True)
     return replace(known, last_modified="", is_unsteady=True) if _differ(known.modified, seen.modified) else known
 
 
 def with_new_validators(known: Version, seen: Version) -> Version:
-    """Return `known` with the validators that it has lacked so far: a cache may send them only once it has the file."""
+    """Return `known`, with the ETag and date of `seen` if it has none yet.
+
+    A cache may send these headers only once it has stored the file.
+    """
     if known.is_unsteady:
         return known
     dated = known if known.last_modified or not seen.last_modified else seen
@@ -270,36 +279,54 @@ def with_new_validators(known: Version, seen: Version) -> Version:
 
 
 def is_clock(known: Version, answers: Sequence[Version]) -> bool:
-    """Return whether the modification date keeps step with the server's time in successive answers, a second or more apart."""
-    has_moved = all(a.modified < b.modified and compare(known, b) is Verdict.CHECK_DATE for a, b in pairwise(answers))
-    return has_moved and _have_one_age(*(one for one in (known, *answers) if one.modified))
+    """Return whether the server sends its current time as the file's modification date.
+
+    `answers` are the versions of successive responses, which are a second or more apart.
+    """
+    has_moved = all(
+        earlier.modified < later.modified and compare(known, later) is Verdict.CHECK_DATE
+        for earlier, later in pairwise(answers)
+    )
+    return has_moved and _have_same_age(*(version for version in (known, *answers) if version.modified))
 
 
-def _have_one_age(*versions: Version) -> bool:
-    ages = [one.date - one.modified for one in versions]
-    return max(ages) - min(ages) <= 1000  # both are rounded to seconds
+def _have_same_age(*versions: Version) -> bool:
+    """Return whether the modification date lies equally far before the server's time in all these responses."""
+    ages = [version.date - version.modified for version in versions]
+    return max(ages) - min(ages) <= 1000  # HTTP dates are rounded to seconds.
 
 
 def lacks_validators(known: Version, seen: Version) -> bool:
     """Return whether a response has none of the kinds of validators that an earlier one had."""
-    return bool(known.etag or known.modified) and not ((known.etag and seen.etag) or (known.modified and seen.modified))
+    both_have_etag = known.etag and seen.etag
+    both_have_date = known.modified and seen.modified
+    return bool(known.etag or known.modified) and not (both_have_etag or both_have_date)
 
 
-def _share_validator(one: Version, other: Version) -> bool:
-    """Return whether both have the same ETag or the same date."""
-    return any(a and a == b for a, b in ((one.opaque_etag, other.opaque_etag), (one.modified, other.modified)))
+def _share_validator(first: Version, second: Version) -> bool:
+    """Return whether both versions have the same ETag or the same modification date."""
+    if first.opaque_etag and first.opaque_etag == second.opaque_etag:
+        return True
+    return bool(first.modified) and first.modified == second.modified
 
 
-def _differ(one: object, other: object) -> bool:
-    return bool(one and other and one != other)
+def _differ(first: object, second: object) -> bool:
+    """Return whether both values are known (not empty or 0), and are different."""
+    return bool(first and second and first != second)
 
 
-def match(one: str, other: str) -> bool:
-    """Return whether two validators confirm that two files of the same size are the same. ETags decide if both have one."""
-    (etag, date), (other_etag, other_date) = _parts(one), _parts(other)
-    return etag == other_etag if etag and other_etag else bool(date) and date == other_date
+def match(first: str, second: str) -> bool:
+    """Return whether two values of `Version.validator` prove that two files of the same size are the same.
+
+    The ETags decide if both have one, and otherwise the dates.
+    """
+    first_etag, first_date = _etag_and_date(first)
+    second_etag, second_date = _etag_and_date(second)
+    if first_etag and second_etag:
+        return first_etag == second_etag
+    return bool(first_date) and first_date == second_date
 
 
-def _parts(text: str) -> tuple[str, str]:
-    found = _PARTS.fullmatch(text)
-    return (found[1] or "", found[2] or "") if found else (text, "")
+def _etag_and_date(validator: str) -> tuple[str, str]:
+    found = _PARTS.fullmatch(validator)
+    return (found[1] or "", found[2] or "") if found else (validator, "")

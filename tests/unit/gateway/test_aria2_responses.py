@@ -11,7 +11,7 @@ from ariacluster_node.gateway.aria2_responses import GatewayDownload
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
-from ariacluster_node.gateway.reader_priority import STEERING_S, Stream
+from ariacluster_node.gateway.reader_priority import PRIORITY_S, Stream
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.system.concurrency import Throttle
 from tests.support.fakes.clock import FakeClock
@@ -34,7 +34,7 @@ async def download(network: OriginNetwork, tmp_path: Path) -> AsyncIterator[Gate
 
 async def test_reader_that_is_served_at_once_delays_no_connection(download: GatewayDownload) -> None:
     assert [block async for block in download.read("f.bin", SIZE - 1, SIZE)] == [b"\0"]
-    async with asyncio.timeout(0.8 * STEERING_S):
+    async with asyncio.timeout(0.8 * PRIORITY_S):
         await download.reader_priority.pace(Stream("f.bin", 0, 0, 0), 1)
 
 

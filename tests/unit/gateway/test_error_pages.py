@@ -2,7 +2,7 @@
 
 import pytest
 
-from ariacluster_node.gateway.error_pages import is_page, replaces, summary_of
+from ariacluster_node.gateway.error_pages import is_page, is_placeholder, summary_of
 
 
 def row(name: str = "film.mkv", size: int = 6_000_000) -> tuple[str, int]:
@@ -37,7 +37,7 @@ def row(name: str = "film.mkv", size: int = 6_000_000) -> tuple[str, int]:
 def test_response_instead_of_a_started_file(
     task: tuple[str, int], media_type: str, size: int, redirected: bool, page: bool
 ) -> None:
-    assert replaces(*task, media_type, size, redirected=redirected) is page
+    assert is_placeholder(*task, media_type, size, redirected=redirected) is page
 
 
 @pytest.mark.parametrize(
