@@ -1,11 +1,11 @@
-"""Run this node's aria2c.
+"""Run and control this node's aria2c.
 
 Entry point: `downloader.py`, which implements `interface.py`.
 
 Invariants:
-- aria2c keeps no session, and runs only while there are downloads. After a restart, the worker adds the tasks again, and
+- aria2c keeps no session file, and runs only while there are downloads. After a restart, the worker adds the tasks again, and
   they continue from their control files.
-- aria2c reaches servers only through the gateway, and gets its addresses in place of HTTP links (`gateway_jobs.py`). Nothing
-  that leaves this package contains such an address.
-- After repeated crashes, the downloads run one at a time until the one that causes them is found (`crash_isolation.py`).
+- aria2c reaches servers only through the gateway, and gets the gateway's addresses in place of HTTP links (`gateway_jobs.py`).
+  No value that leaves this package contains such an address.
+- After repeated crashes, the downloads run one at a time until the download that causes them is found (`crash_isolation.py`).
 """

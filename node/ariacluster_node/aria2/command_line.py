@@ -14,52 +14,53 @@ BT_PORTS = "6881-6999"
 
 
 class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
-    """Node settings that concern aria2.
-
-    `listen_port`: for BitTorrent, TCP and UDP; None picks one of `BT_PORTS`. `dht` enables the public DHT, `lpd` peer
-    discovery on the LAN.
-    """
+    """The settings of a node that go onto aria2c's command line."""
 
     slots: int = DEFAULT_SLOTS
+    """The most downloads that run at once."""
     dht: bool = True
+    """Whether torrents use the public DHT."""
     lpd: bool = True
+    """Whether torrents look for peers on the LAN (Local Peer Discovery)."""
     listen_port: int | None = None
+    """The TCP and UDP port for BitTorrent; None picks one of `BT_PORTS`."""
 
 
 def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: int) -> list[str]:
     """Return aria2c's arguments. The secret is in `secret_file`, because every user can read a command line."""
     bt_ports = flags.listen_port or BT_PORTS
     return [
-        f"--conf-path={secret_file}",  # also keeps the user's own aria2.conf out
+        f"--conf-path={secret_file}",  # This also keeps aria2 from reading the user's own aria2.conf.
         "--no-netrc=true",  # tasks must not use the logins of the node's owner
         "--quiet=true",
         "--proxy-method=tunnel",  # the gateway is the proxy, also for FTP
-        f"--dir={data}",  # never used: every job has its own folder
+        f"--dir={data}",  # This folder is never used, because every job has its own.
         # RPC
         "--enable-rpc=true",
         "--rpc-listen-all=false",
         f"--rpc-listen-port={rpc_port}",
         "--rpc-max-request-size=64M",  # a large .torrent travels in one request
-        "--rpc-save-upload-metadata=false",  # it would be saved among the downloaded files
+        "--rpc-save-upload-metadata=false",  # aria2 would save an uploaded torrent among the downloaded files.
         f"--stop-with-process={os.getpid()}",  # aria2 exits within two seconds if the node is killed
         f"--max-concurrent-downloads={flags.slots}",
         "--max-download-result=10000",  # results must stay listed until the worker has seen them
         # Resume only with a control file. `continue` would trust the length of any existing file and append to it.
         "--continue=false",
         "--allow-overwrite=true",
-        "--auto-file-renaming=true",  # only for two files of one name in one Metalink document
+        "--auto-file-renaming=true",  # This only matters if one Metalink lists two files of the same name.
         "--auto-save-interval=1",
         "--file-allocation=none",  # preallocating would write every file twice
-        "--ftp-reuse-connection=false",  # a wrong password would work after another task's right one
+        "--ftp-reuse-connection=false",  # Otherwise a task with a wrong password could use another task's login.
         # speed
         f"--max-connection-per-server={CONNECTIONS}",
         f"--split={SPLIT}",
         "--min-split-size=1M",
         # torrents and Metalinks
-        "--follow-torrent=false",  # `linked_documents` does it: aria2 computes a wrong info hash for hybrids (version 1 and 2)
-        # A player needs these first. Setting it only for a reader would restart the torrent, which loses its peers.
+        "--follow-torrent=false",  # The node follows them itself, because aria2 gets the info hash of hybrid torrents wrong.
+        # A player needs a file's start and end first. Setting this only when somebody plays the file would restart the torrent,
+        # which loses its peers.
         "--bt-prioritize-piece=head=6M,tail=2M",
-        "--follow-metalink=false",  # their mirrors must get the gateway's addresses first
+        "--follow-metalink=false",  # The node must first replace a Metalink's links by the gateway's addresses.
         "--seed-time=0",
         f"--enable-dht={_format_bool(flags.dht)}",
         f"--dht-file-path={data / 'dht.dat'}",

@@ -4,17 +4,17 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 ISOLATE_AFTER = 2
-"""Crashes of aria2 during a download before that download runs alone."""
+"""The number of aria2's crashes during a download after which that download is suspect, and must run alone."""
 
 ISOLATION_S = 30.0
-"""Seconds that a suspect download must run alone to be cleared; doubled each time it is isolated again. Most crash
-aria2 at once, some only after a while."""
+"""The time that a suspect download must run alone, without a crash, to be cleared. It doubles each time that the download is
+suspected again, because some downloads crash aria2 only after a while."""
 
 MAX_ISOLATION_S = 480.0
-"""Longest isolation, in seconds."""
+"""The longest time that a suspect download must run alone."""
 
 FORGET_AFTER_S = 600.0
-"""Seconds after which a crash is no longer related to the next one."""
+"""The time after which a crash no longer counts against the downloads that were running."""
 
 
 class AttemptRef(NamedTuple):
@@ -25,10 +25,11 @@ class AttemptRef(NamedTuple):
 
 
 class CrashingTask(NamedTuple):
-    """A download that crashes aria2, and how many crashes it was part of; in the last one it ran alone."""
+    """A download that was found to crash aria2, because aria2 has crashed while it ran alone."""
 
     attempt: AttemptRef
     crashes: int
+    """The number of crashes during which the download was running."""
 
 
 class _Record(NamedTuple):
@@ -43,6 +44,7 @@ class CrashTracker:
         self._records: dict[AttemptRef, _Record] = {}
         self._crashing: dict[AttemptRef, int] = {}
         self._clearances: dict[AttemptRef, int] = {}
+        """The number of times that each attempt has run alone without a crash."""
         self._isolated: AttemptRef | None = None
         self._isolated_since: float | None = None
 
@@ -64,8 +66,10 @@ class CrashTracker:
                 self.clear(run)
 
     def observe(self, wanted: Collection[AttemptRef], running: Collection[AttemptRef], now: float) -> None:
-        """Update the isolation. `wanted`: attempts assigned to this node; records of others are dropped. `running`:
-        attempts that aria2 has."""
+        """Forget old crashes, and clear the isolated download once it has run alone for long enough.
+
+        `wanted` are the attempts that are assigned to this node; all others are forgotten. `running` are those that aria2 has.
+        """
         for run in [run for run, record in self._records.items() if now - record.last_crash_at >= FORGET_AFTER_S]:
             self.clear(run)
         for run in [run for run in self._records if run not in wanted]:
@@ -82,14 +86,16 @@ class CrashTracker:
             self.clear(self._isolated)
 
     def clear(self, run: AttemptRef) -> None:
-        """Clear the record of an attempt: it completed or ran alone long enough."""
+        """Stop suspecting an attempt, because it has completed or has run alone for long enough."""
         self._records.pop(run, None)
         if run == self._isolated:
             self._isolated, self._isolated_since = None, None
 
     def held_back(self, wanted: Iterable[AttemptRef]) -> set[str]:
-        """Return the ids of the tasks that aria2 must not run now: crashing ones, and during an isolation all
-        others."""
+        """Return the ids of the tasks that aria2 must not run now, and choose the next suspect to run alone if there is none.
+
+        These are the tasks that crash aria2, and while a suspect runs alone, all other tasks.
+        """
         assigned = set(wanted)
         suspects = sorted(run for run in assigned if self._needs_isolation(run))
         if self._isolated not in suspects:

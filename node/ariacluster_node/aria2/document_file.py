@@ -17,41 +17,46 @@ from ariacluster_node.storage.interface import StagedFile
 GZIP = b"\x1f\x8b"
 
 MAX_LINKS = 1_000
-"""Links of a document whose servers may get the secrets of its task."""
+"""The most links that are taken from a torrent or Metalink to decide which servers may get the task's secrets."""
 
 
 class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of a torrent or Metalink file. Its files are numbered from 1."""
+    """A parsed torrent or Metalink, with the paths that its files get on the disk. Its files are numbered from 1."""
 
     kind: str
     """`torrent` or `metalink`."""
     data: bytes
     links: tuple[str, ...] = ()
-    """Mirrors, web seeds and trackers."""
+    """The URLs of its mirrors, web seeds and trackers, up to `MAX_LINKS`."""
     folder: str = ""
-    """The name of a torrent with several files, and a slash."""
+    """The top folder of a torrent with several files, with a trailing slash; else empty."""
     files: tuple[StagedFile, ...] = ()
-    """Their paths are the same on every node, and no disk refuses or confuses them, apart from `folder`."""
+    """The files with their staging paths. Apart from `folder`, these paths are the same on every node, and valid and distinct
+    on every file system."""
     moved: frozenset[int] = frozenset()
-    """Files of a torrent for which aria2 would choose another path."""
+    """The numbers of the torrent's files whose staging path differs from the path that aria2 would choose."""
     has_control_file: bool = True
-    """False if the disk refuses the torrent's name."""
+    """Whether aria2 can write its control file. It can't if the file system refuses the torrent's name."""
     signed: frozenset[str] = frozenset()
     """Paths of the files of a Metalink that have a signature."""
     padding: frozenset[int] = frozenset()
-    """Files that only align pieces (BEP 47)."""
+    """The numbers of the torrent's padding files, which only align the other files with pieces (BEP 47)."""
     padding_size: int = 0
     """Bytes of padding among the selected files."""
     padding_seeds: Mapping[int, int] = {}
-    """Sizes of the padding files, if the torrent has web seeds."""
+    """The size of each padding file by its number, if the torrent has web seeds. The gateway serves these files as zeros."""
     size: int = 0
-    """Bytes of the selected files of a torrent, without padding. As in aria2, numbers that it doesn't have are ignored."""
+    """The bytes of a torrent's selected files, without padding. As in aria2, selected numbers beyond the last file are
+    ignored."""
     peers: tuple[str, ...] | None = None
-    """See `Torrent`."""
+    """The peers (`host:port`) that the torrent's magnet link has named; None if the torrent doesn't come from a magnet link."""
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "") -> DocumentFile:
-    """Read a document. `address`: its link, if any. Raises `InvalidInput` if it can't be used. Call this in a thread."""
+    """Parse a torrent or Metalink, as `kind` says. Call this in a thread.
+
+    `address` is the URL that the document has come from, if any. Raises `InvalidInput` if the document can't be used.
+    """
     if kind != "torrent":
         data = with_base_uri(data, options, address)
         listed = read_metalink(data).files
@@ -66,7 +71,8 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str], address: str = "
         )
     torrent = read_torrent(data)
     padding, size = padding_of(torrent.files, options)
-    # aria2 names the control file after the torrent, and only a folder of the same name is resumed. So it keeps its name.
+    # The folder keeps the torrent's name, because aria2 names the control file after the torrent, and a folder is resumed only
+    # if a control file has its name.
     folder = "" if torrent.single else f"{logical_paths([torrent.name])[0]}/"
     files, top = _files_of(torrent, folder), "" if torrent.single else f"{torrent.name}/"
     return DocumentFile(
@@ -96,11 +102,13 @@ def _files_of(torrent: Torrent, folder: str) -> tuple[StagedFile, ...]:
 
 
 def _renamed(files: tuple[StagedFile, ...], chosen: Mapping[int, str]) -> tuple[StagedFile, ...]:
-    """Give files the names that the user has `chosen`, by number. Their staged paths stay, so a change loses no data."""
+    """Give files the final names that the user has `chosen` by file number. Their staging paths stay, so no data is lost."""
     if not chosen:
         return files
     wanted = {file.path: chosen[number] for number, file in enumerate(files, 1) if number in chosen}
-    wanted |= {file.path: file.name for file in files if file.path not in wanted}  # the last of two gets a number
+    wanted |= {
+        file.path: file.name for file in files if file.path not in wanted
+    }  # If two names are equal, the later gets a number.
     names = dict(zip(wanted, logical_paths(wanted.values()), strict=True))
     return tuple(StagedFile(file.path, names[file.path]) for file in files)
 

@@ -18,56 +18,69 @@ CONNECTIONS, SPLIT = 16, 8
 """Default limits for the connections of a download: per server, and over all mirrors."""
 
 MAX_SPLIT = 256
-"""aria2 prepares as many connections as `split` says, even if it may open only a few. Thousands keep it from answering."""
+"""The highest value of aria2's option `split`. aria2 prepares that many connections, even if it may open only a few, and
+thousands keep it from answering."""
 
 IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": "16M"}
-"""aria2 drops a connection with its unread bytes after each part, so the parts are large: with 1 MiB, the origin sent 9 % more
-than the file."""
+"""The options that make aria2 download a file from start to end. The parts are large, because aria2 drops a connection with its
+unread bytes after each part: with 1 MiB, the server sent 9 % more than the file."""
 
 _FOR_ARIA2 = frozenset(name for name, option in OPTIONS.items() if option.handling is ARIA2)
 
 _SEED_ONLY = {
     "bt-seed-unverified": "true", "bt-hash-check-seed": "true", "check-integrity": "false", "remote-time": "false",
 }  # fmt: skip
-"""After a check, aria2 would repair the pieces that differ, and so overwrite what the user has written."""
+"""The options for seeding a finished torrent without checking it. After a check, aria2 would repair the pieces that differ, and
+so overwrite changes that the user has made."""
 
 _TEN_YEARS = "5256000"
-"""Minutes. aria2 counts the seconds in 32 bits."""
+"""Ten years in minutes, as a `seed-time` without end. It can't be much longer, because aria2 counts the seconds in 32 bits."""
 
 
 class Aria2Job(Job, frozen=True, kw_only=True):
-    """A job as aria2 runs it. It changes when its link leads to a document, to FTP or to a magnet link."""
+    """A job in the form in which aria2 runs it now.
+
+    It is replaced by another `Aria2Job` when its link leads to a torrent or Metalink, or redirects to an FTP or magnet link.
+    """
 
     links: tuple[str, ...] = ()
     """The links that the job began with. Only their servers may get its secrets."""
     depth: int = 0
-    """The number of these changes."""
+    """The number of times that the job was replaced because its link has led to a Metalink, or to an FTP or magnet link."""
     redirects: Mapping[str, str] = {}
-    """The FTP links to which mirrors of its Metalink redirect."""
+    """The links that aria2 gets in place of a Metalink's mirrors, by the original link: the target of a redirect to FTP, or the
+    same link with a login."""
 
     @classmethod
     def of(cls, job: Job) -> "Aria2Job":
+        """Return the first form of a job. If its link has already led to a torrent, it starts with that stored torrent."""
         own = cls(**msgspec.structs.asdict(job), links=job.document.links if job.document else job.urls)
         # A torrent never changes. A Metalink is fetched again, because its mirrors and hashes may be out of date.
         return own.with_stored_document() if job.linked_document and job.linked_document.kind == "torrent" else own
 
     def with_stored_document(self) -> "Aria2Job":
+        """Return this job with the stored torrent or Metalink that its link has once led to, in place of the link."""
         return msgspec.structs.replace(self, urls=(), document=self.linked_document, linked_document=None, out=None)
 
     @property
     def is_metalink(self) -> bool:
+        """Whether the job downloads the files of a Metalink."""
         return self.document is not None and self.document.kind == "metalink"
 
     @property
     def is_magnet(self) -> bool:
+        """Whether the job has a magnet link, and so fetches only a torrent's metadata at this stage."""
         return any(url.startswith("magnet:") for url in self.urls)
 
     def is_set(self, option: str) -> bool:
+        """Return whether one of aria2's boolean options is `true` for this job."""
         return self.options.get(option) == "true"
 
     def follows(self, kind: str) -> bool:
-        """Return whether the job wants the content of a `torrent` or `metalink` behind a URL, and not that file itself, to
-        which a checksum or a listing would refer."""
+        """Return whether the job downloads the content of a `torrent` or `metalink` behind its URL, and not that file itself.
+
+        A job with a checksum or from a listing wants the file itself, because these describe that file.
+        """
         wants_file = self.checksum or self.listed
         return not wants_file and self.options.get(f"follow-{kind}") != "false" and not self.is_set("dry-run")
 
@@ -79,13 +92,18 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
     if job.is_magnet:
-        options |= {"bt-metadata-only": "true", "bt-save-metadata": "true"}  # see `linked_documents`
+        options |= {
+            "bt-metadata-only": "true",
+            "bt-save-metadata": "true",
+        }  # `linked_documents.py` continues from there.
     if job.document and job.document.moved:
         paths = ((number, job.document.files[number - 1].path) for number in sorted(job.document.moved))
         # aria2 strips spaces from the value, so without the dot, a folder called " .." would lead outside.
         options["index-out"] = [f"{number}=./{path}" for number, path in paths]
     if job.document and not job.document.has_control_file:
-        options["check-integrity"] = "true"  # finds the pieces of an earlier attempt
+        options["check-integrity"] = (
+            "true"  # Without a control file, only a check finds the pieces of an earlier attempt.
+        )
     if for_aria2(job.checksum):
         options["checksum"] = job.checksum
     if job.is_metalink:
@@ -96,7 +114,7 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.connections > 0:
         hosts = max(1, len({split(url).host for url in job.urls}))
         _cap_option(options, "max-connection-per-server", CONNECTIONS, job.connections)
-        # aria2 spreads these over all mirrors, and opens no more to one of them than the above.
+        # `split` counts the connections to all mirrors together, while the option above limits those to each mirror.
         _cap_option(options, "split", SPLIT, job.connections * hosts)
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
@@ -108,7 +126,7 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
 
 
 def unusable_name(job: Job) -> str:
-    """Return the file name in the job's links if the file can't have it during the download; else empty."""
+    """Return the file name from the job's links if the staging folder needs another name for it; else empty."""
     names = [name_of_url(url) for url in job.urls]
     if "." in names or ".." in names:
         return DEFAULT_NAME
@@ -116,7 +134,10 @@ def unusable_name(job: Job) -> str:
 
 
 def should_seed(job: Aria2Job) -> bool:
-    """Return whether the torrent should be seeded. aria2's own flag is briefly true for every finished torrent."""
+    """Return whether the job's options ask to seed its torrent.
+
+    aria2's own `seeder` flag can't tell, because it is briefly true for every finished torrent.
+    """
     return wants_seeding(job.options) and not job.is_magnet
 
 

@@ -25,10 +25,11 @@ from ariacluster_node.aria2.interface import (
     Detail,
     DetailFile,
     Download,
+    Downloader,
     FetchedDocument,
     Job,
 )
-from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, fault_of_empty
+from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
@@ -73,19 +74,20 @@ _OK = "OK"
 _NOTHING_SELECTED = "engine.nothing_selected"
 
 _REMOVE_TIMEOUT_S = 10.0
-"""aria2 removes a download within milliseconds, or as soon as its buffers are written."""
+"""The longest wait for aria2 to remove a download. It does so within milliseconds, or as soon as its buffers are written."""
 
 _ANNOUNCE_S = 2.0
-"""Time for a seeder's last announce. Without it, a private tracker doesn't count the upload since the previous one."""
+"""The time that a seeding torrent gets for a last announce before it is removed by force. Without that announce, a private
+tracker doesn't count the upload since the previous one."""
 
 _REMOVE_POLL_S = 0.02
 
 _BATCH_SIZE = 64
-"""Jobs per request. aria2 reads a request at once, and a large job has about 24 kB."""
+"""The most jobs that are added in one request. aria2 reads a request at once, and a large job has about 24 kB."""
 
 
 _NO_ANSWER = frozenset({1, 2, 3, 4, 6, 21, 22, 24, 29})
-"""aria2's error codes when its addresses have failed. The gateway knows why."""
+"""aria2's error codes for a download whose links have failed. For these, the gateway knows the real cause."""
 
 _CANNOT_WRITE = frozenset({15, 16, 17, 18})
 """aria2's error codes when it can't open, create or write a file."""
@@ -93,28 +95,38 @@ _CANNOT_WRITE = frozenset({15, 16, 17, 18})
 
 @dataclass(slots=True)
 class _Running:
-    """A job that aria2 has. `split`: the addresses that have got more connections. `files`: set once it is really complete."""
+    """A job that was added to aria2, with its side of the gateway and what the node has found out about it."""
 
     job: Aria2Job
     gateway: GatewayDownload
     speed_limit: int
+    """The job's own limit in bytes per second; 0 for none."""
     split: frozenset[str] = frozenset()
+    """The gateway addresses for which aria2 has been given further connections."""
     files: tuple[StagedFile, ...] = ()
+    """The job's files, once a check has shown that it really is complete."""
     fetched: FetchedDocument | None = None
     is_dry: bool = False
+    """Whether the job is complete without any file, as in a dry run."""
     obstacle: Obstacle | None = None
 
     @property
     def plain_file(self) -> StagedFile | None:
-        """The file of a job without a document, with the server's name. Either is empty if the gateway doesn't know it."""
+        """The file of a plain link, with the name that its server has given it; None for a torrent, Metalink or magnet link.
+
+        Its path or its name is empty if the gateway doesn't know it.
+        """
         if self.job.document or not self.gateway.files:
             return None
         file = self.gateway.files[0]
         return StagedFile(file.name, file.final_name or (unusable_name(self.job) if self.gateway.ftp_links else ""))
 
 
-class Aria2Downloader:
-    """Implement `Downloader`. `data`: the data folder. `aria2c`: the configured program."""
+class Aria2Downloader(Downloader):
+    """The `Downloader` that runs aria2c as a child process, behind the gateway.
+
+    `data` is the node's data folder, and `aria2c` the path of the program if the user has configured one.
+    """
 
     def __init__(
         self,
@@ -127,8 +139,8 @@ class Aria2Downloader:
         clock: Clock | None = None,
         balancer: UplinkBalancer | None = None,
     ) -> None:
-        self.version = ""
-        self.crash_count = self.exit_count = 0
+        self._version = ""
+        self._crash_count = self._exit_count = 0
         self._data = data.absolute()
         self._flags = flags or Aria2Flags()
         self._configured_aria2c = aria2c
@@ -144,13 +156,25 @@ class Aria2Downloader:
         self._broken: dict[str, Download] = {}
         """Downloads that count as failed because reading their state has raised an error."""
         self._known_gids: set[str] = set()
-        """GIDs that this aria2c may have; there is no need to look for others."""
+        """The GIDs that the running aria2c may have. Removing any other GID needs no call."""
         self._ended: dict[str, Entry] = {}
-        """Stopped downloads that are a whole job, as of the last poll."""
+        """The downloads that had stopped at the last poll and are the only download of their job, by GID."""
         self._callbacks: list[Callable[[], None]] = []
         self._timings = timings or SupervisorTimings()
         self._needed_at = 0.0
         self._supervisor = Aria2Supervisor(self._launch, self._timings, on_start=self._on_start, on_exit=self._on_exit)
+
+    @property
+    def version(self) -> str:
+        return self._version
+
+    @property
+    def exit_count(self) -> int:
+        return self._exit_count
+
+    @property
+    def crash_count(self) -> int:
+        return self._crash_count
 
     @property
     def pid(self) -> int | None:
@@ -174,33 +198,30 @@ class Aria2Downloader:
         return await self._start_all([Aria2Job.of(job) for job in jobs])
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
-        # The mirrors of a document may need the cookies that came with it.
-        sessions = {
-            job.gid: old.gateway.session
-            for job in jobs
-            if (old := self._running.get(job.gid)) and (job.depth or old.fetched)
-        }
-        errors = dict(zip([job.gid for job in jobs], await self.remove_all([job.gid for job in jobs]), strict=True))
-        startable = [self._register(job, sessions.get(job.gid)) for job in jobs if errors[job.gid] is None]
-        plain = [one for one in startable if one.job.document is None]
-        batches = [plain[at : at + _BATCH_SIZE] for at in range(0, len(plain), _BATCH_SIZE)]
-        batches += [[one] for one in startable if one.job.document]
+        # A job that continues with a torrent or Metalink keeps its session, whose cookies the mirrors may need.
+        sessions = {}
+        for job in jobs:
+            old = self._running.get(job.gid)
+            if old and (job.depth or old.fetched):
+                sessions[job.gid] = old.gateway.session
+        gids = [job.gid for job in jobs]
+        errors = dict(zip(gids, await self.remove_all(gids), strict=True))
+        batches = _batches_of([self._register(job, sessions.get(job.gid)) for job in jobs if errors[job.gid] is None])
         for number, batch in enumerate(batches):
             try:
                 answers = await self._add_jobs(batch)
             except Unavailable as error:
-                errors.update((one.job.gid, error) for later in batches[number:] for one in later)
+                errors.update((running.job.gid, error) for later in batches[number:] for running in later)
                 break
-            for one, answer in zip(batch, answers, strict=True):
+            for running, answer in zip(batch, answers, strict=True):
                 if isinstance(answer, Refused):
-                    self._forget(one.job.gid)
-                    errors[one.job.gid] = InvalidInput(
-                        "engine.download_refused", reason=one.gateway.reveal(answer.message)
-                    )
-        return [errors[job.gid] for job in jobs]
+                    self._forget(running.job.gid)
+                    reason = running.gateway.reveal(answer.message)
+                    errors[running.job.gid] = InvalidInput("engine.download_refused", reason=reason)
+        return [errors[gid] for gid in gids]
 
     def _register(self, job: Aria2Job, session: OriginSession | None) -> _Running:
-        """Note a job before aria2 gets it: the download may finish before the response arrives."""
+        """Record a job before it is sent to aria2, because the download may finish before aria2's answer arrives."""
         session = session or OriginSession(
             self._network, self._clock, job.links, job.headers, job.options, job.local_servers
         )
@@ -225,16 +246,21 @@ class Aria2Downloader:
         return running
 
     async def _add_jobs(self, batch: Sequence[_Running]) -> list[Any]:
-        """Return aria2's answers to plain jobs, or to one with a document."""
+        """Add a batch of jobs to aria2, and return aria2's answer to each.
+
+        A batch has plain links, or one torrent or Metalink.
+        """
         job, rpc = batch[0].job, self._supervisor.rpc
-        proxies = [await self._gateway.open(one.gateway) for one in batch]
+        proxies = [await self._gateway.open(running.gateway) for running in batch]
         prepared = await asyncio.to_thread(lambda: list(map(_prepare, batch, proxies)))
         if job.document is None:
-            ready = [(one.job, it) for one, it in zip(batch, prepared, strict=True) if isinstance(it, GatewayJob)]
-            calls = [call for pair in ready for call in gateway_jobs.add_calls(*pair)]
+            calls = []
+            for running, outcome in zip(batch, prepared, strict=True):
+                if isinstance(outcome, GatewayJob):
+                    calls += gateway_jobs.add_calls(running.job, outcome)
             results = zip(calls, await rpc.multicall(calls), strict=True)
             answers = (answer for call, answer in results if call.method == "aria2.addUri")
-            return [next(answers) if isinstance(one, GatewayJob) else one for one in prepared]
+            return [next(answers) if isinstance(outcome, GatewayJob) else outcome for outcome in prepared]
         if not isinstance(first := prepared[0], GatewayJob):
             return [first]
         if job.is_metalink:
@@ -247,12 +273,12 @@ class Aria2Downloader:
         )
         if seeds:
             await rpc.multicall([*seeds, Call("aria2.unpause", (job.gid,))])
-        if job.seed_only:  # the next slot is meant for it
+        if job.seed_only:  # The worker has opened a slot for this seeder, so no waiting download may take it.
             await rpc.multicall([Call("aria2.changePosition", (job.gid, 0, "POS_SET"))])
         return [answer]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Remove single stopped downloads in one call, and the others step by step."""
+        """Remove downloads as `Downloader.remove_all` describes: those that have ended in one call, the others step by step."""
         remaining = {gid for gid in gids if gid in self._known_gids}
         error: AriaClusterError | None = None
         try:
@@ -340,7 +366,10 @@ class Aria2Downloader:
         await self._add_connections(downloads.values())
         self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
         downloads = await self._checked(downloads | self._broken, found)
-        for failed in [one for one in downloads.values() if one.status == "error" and one.gid in self._running]:
+        failures = [
+            download for download in downloads.values() if download.status == "error" and download.gid in self._running
+        ]
+        for failed in failures:
             with self._guard(failed.gid):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         return downloads
@@ -362,31 +391,34 @@ class Aria2Downloader:
         for download in downloads:
             if download.status != "waiting" and (running := self._running.get(download.gid)):
                 with self._guard(download.gid):
-                    if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
+                    new = gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split
+                    if new:
                         running.split |= new
-                        calls.append(
-                            gateway_jobs.split_call(
-                                running.job, new, download.total, len(running.gateway.uplinks.relays)
-                            )
-                        )
+                        relays = len(running.gateway.uplinks.relays)
+                        calls.append(gateway_jobs.split_call(running.job, new, download.total, relays))
         if calls:
             await self._supervisor.rpc.multicall(calls)
 
     async def _after_error(self, failed: Download, family: Sequence[Entry]) -> Download:
-        """Continue a failed download in another way, if there is one. Find out whether the disk has refused a file."""
+        """Return the state of a failed download, after continuing it in another way if there is one.
+
+        It may go on at the target of a redirect, or with its stored torrent or Metalink. If aria2 could not write, find out
+        whether the file is too large for the file system.
+        """
         if (running := self._running.get(failed.gid)) is None:
             return failed
         job = running.job
         mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
-        redirects = {one.link: one.error.url for one in mirrors if isinstance(one.error, Redirected)}
+        redirects = {mirror.link: mirror.error.url for mirror in mirrors if isinstance(mirror.error, Redirected)}
         if redirects and not (job.listed and any(url.startswith("magnet:") for url in redirects.values())):
-            # Wait for the other files, so that one restart is enough.
+            # Wait until the Metalink's other files have ended, so that the job needs to be restarted only once.
             if any(entry.status not in _ENDED for entry in family):
                 return replace(failed, status="active", error_code=0, error_kind=None, error_message="")
             urls = () if job.document else tuple(redirects.values())[:1]
             job = replace(job, urls=urls, redirects={**job.redirects, **redirects}, depth=job.depth + 1)
             return await self._continue_as(job, failed)
-        # The link to a document may have worked only once. If it leads to another file now, the download starts over with that.
+        # The link to a torrent or Metalink may have worked only once, so fall back on the stored copy. But if the link leads to
+        # another real file now, the download starts over with that file.
         if job.linked_document and job.document is None and (failed.page or failed.error_code != FILE_CHANGED):
             return await self._continue_as(job.with_stored_document(), failed)
         if failed.error_code not in _CANNOT_WRITE:
@@ -397,7 +429,10 @@ class Aria2Downloader:
         return failed if fits else replace(failed, error_code=FILE_SYSTEM_LIMIT)
 
     async def _continue_as(self, job: Aria2Job, ended: Download) -> Download:
-        """Replace a download that has ended by the job that it has led to."""
+        """Replace a download that has ended by the job that it has led to, such as that for a Metalink's files.
+
+        Return its state.
+        """
         [refusal] = await self._start_all([job])
         if isinstance(refusal, Unavailable):
             raise refusal
@@ -423,7 +458,7 @@ class Aria2Downloader:
             detail = replace(detail, pieces="0" * len(detail.pieces))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         shares = running.gateway.uplinks.shares.items()
-        nodes = {node: (one.downloaded, one.current_speed) for node, one in shares if one.downloaded}
+        nodes = {node: (share.downloaded, share.current_speed) for node, share in shares if share.downloaded}
         return replace(detail, nodes=nodes, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 
     async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
@@ -448,7 +483,7 @@ class Aria2Downloader:
         self._callbacks.append(callback)
 
     def _folded(self, gid: str, family: Sequence[Entry]) -> Download:
-        """Like `fold`, but add what the gateway has seen, and subtract the padding that aria2 counts."""
+        """Return a job's state: that of aria2's downloads for it, plus what the gateway has seen, minus torrent padding."""
         download = fold(gid, family)
         if (running := self._running.get(gid)) is None:
             return replace(download, seeding=False)
@@ -459,7 +494,7 @@ class Aria2Downloader:
         if running.job.is_magnet or running.job.is_set("dry-run"):  # no content is on its way
             download = replace(download, total=0, completed=0, seeding=False)
         job, gateway, priority = running.job, running.gateway, running.gateway.reader_priority
-        # With this option, aria2 would give up a connection that waits for a reader's.
+        # With `lowest-speed-limit`, no connection may be slowed down in favor of a reader, because aria2 would abort it.
         priority.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
         priority.size = download.total
         document = job.document if job.depth and job.is_metalink else None
@@ -494,7 +529,8 @@ class Aria2Downloader:
         if download.error_message:
             return replace(download, error_message=gateway.reveal(download.error_message))
         if download.error_code == UNKNOWN_ERROR and any(file.is_chunked for file in gateway.files):
-            return replace(download, error_code=WRONG_CHECKSUM)  # aria2 gives no reason if the file's size was unknown
+            # aria2 doesn't name this cause if the size was unknown.
+            return replace(download, error_code=WRONG_CHECKSUM)
         if job.seed_only:
             download = replace(download, seeding=download.status not in _ENDED)
         elif download.seeding and not should_seed(job):
@@ -508,45 +544,51 @@ class Aria2Downloader:
         return families(await self._listed(self._supervisor.rpc), self._metalink_gids())
 
     def _metalink_gids(self) -> dict[str, str]:
-        """Return GIDs by folder, for jobs whose downloads get other GIDs from aria2."""
-        return {str(one.job.folder): gid for gid, one in self._running.items() if one.job.is_metalink}
+        """Return the GID of each Metalink job by its folder. aria2 gives the downloads of a Metalink GIDs of its own."""
+        return {str(running.job.folder): gid for gid, running in self._running.items() if running.job.is_metalink}
 
     async def _listed(self, rpc: Rpc) -> list[Entry]:
         return entries(map(_unless_refused, await rpc.multicall(_LIST_CALLS)))
 
     async def _checked(self, downloads: dict[str, Download], found: dict[str, list[Entry]]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""
-        complete = (self._running.get(gid) for gid, one in downloads.items() if one.status == "complete" or one.seeding)
-        # Check only once: the files are moved afterwards.
-        if ended := [
-            running
-            for running in complete
-            if running and not (running.files or running.is_dry or running.job.seed_only)
-        ]:
-            jobs = []
-            for running in ended:
-                job = running.job
-                members = await member_files(self._supervisor.rpc, found[job.gid], job) if job.is_metalink else {}
-                addresses = {file.name: file.address for file in running.gateway.files}
-                jobs.append(Ended(job, members.keys(), running.plain_file, addresses))
-            for running, result in zip(ended, await asyncio.to_thread(check_completed, jobs), strict=True):
-                gid = running.job.gid
-                if isinstance(result, Aria2Job):
-                    downloads[gid] = await self._continue_as(result, downloads[gid])
-                elif isinstance(result, Fault):
-                    downloads[gid] = replace(
-                        downloads[gid], status="error", error_code=result.code, error_message=result.reason
-                    )
-                elif isinstance(result, FetchedDocument):
-                    running.fetched = result
-                    downloads[gid] = self._folded(gid, found[gid])
-                else:
-                    if result and running.plain_file and (file := running.gateway.files[0]).html_link:
-                        path = running.job.folder / result[0].path
-                        running.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
-                    running.files, running.is_dry = result, not result
-                    downloads[gid] = self._folded(gid, found[gid])
+        ended = []
+        for gid, download in downloads.items():
+            if download.status == "complete" or download.seeding:
+                running = self._running.get(gid)
+                # A download is checked only once, because its files are moved away afterwards.
+                if running and not (running.files or running.is_dry or running.job.seed_only):
+                    ended.append(running)
+        if not ended:
+            return downloads
+        jobs = []
+        for running in ended:
+            job = running.job
+            members = await member_files(self._supervisor.rpc, found[job.gid], job) if job.is_metalink else {}
+            addresses = {file.name: file.address for file in running.gateway.files}
+            jobs.append(Ended(job, members.keys(), running.plain_file, addresses))
+        for running, verdict in zip(ended, await asyncio.to_thread(check_completed, jobs), strict=True):
+            gid = running.job.gid
+            downloads[gid] = await self._apply_verdict(running, verdict, downloads[gid], found[gid])
         return downloads
+
+    async def _apply_verdict(
+        self, running: _Running, verdict: Verdict, download: Download, family: list[Entry]
+    ) -> Download:
+        """Return the state of a download after `check_completed` has judged it, and start the job that follows it, if any."""
+        if isinstance(verdict, Aria2Job):
+            return await self._continue_as(verdict, download)
+        if isinstance(verdict, Fault):
+            return replace(download, status="error", error_code=verdict.code, error_message=verdict.reason)
+        if isinstance(verdict, FetchedDocument):
+            running.fetched = verdict
+        else:
+            files = verdict
+            if files and running.plain_file and (file := running.gateway.files[0]).html_link:
+                path = running.job.folder / files[0].path
+                running.obstacle, file.page = await asyncio.to_thread(_inspect_page, file, path)
+            running.files, running.is_dry = files, not files
+        return self._folded(running.job.gid, family)
 
     async def _launch(self) -> Aria2Process:
         assert self._program is not None  # `start` found it
@@ -564,14 +606,19 @@ class Aria2Downloader:
         return aria2
 
     def _on_start(self, aria2: Aria2Process) -> None:
-        self.version = aria2.version
+        self._version = aria2.version
         self._needed_at = time.monotonic()
         self._notify()
 
     def _on_exit(self, was_killed: bool) -> None:
-        """No download is to blame if a person killed aria2, or the kernel when the machine ran out of memory."""
-        self.exit_count += 1
-        self.crash_count += not was_killed
+        """Forget all downloads, because aria2c has ended, and count the exit.
+
+        It counts as a crash unless a person killed aria2c, or the kernel did when the machine ran out of memory: no download is
+        to blame for that.
+        """
+        self._exit_count += 1
+        if not was_killed:
+            self._crash_count += 1
         self._forget_everything()
 
     def _forget_everything(self) -> None:
@@ -585,8 +632,15 @@ class Aria2Downloader:
             asyncio.get_running_loop().call_soon(callback)
 
 
+def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:
+    """Group jobs into requests to aria2: up to `_BATCH_SIZE` plain links in one, and each torrent or Metalink alone."""
+    plain = [running for running in startable if running.job.document is None]
+    batches = [plain[start : start + _BATCH_SIZE] for start in range(0, len(plain), _BATCH_SIZE)]
+    return batches + [[running] for running in startable if running.job.document]
+
+
 def _inspect_page(file: RemoteFile, path: Path) -> tuple[Obstacle | None, str]:
-    """Return what a downloaded page asks for, and its title if it asks for anything. Blocking."""
+    """Return the login or confirmation that a downloaded page asks for, if any, and the new value of `file.page`. Blocking."""
     with suppress(OSError), path.open("rb") as opened:  # Publishing reports a file that can't be read.
         data = opened.read(error_pages.PAGE_BYTES)
         if (page := error_pages.decode_page(data)) and (obstacle := find_obstacle(file.html_link, file.address, page)):
@@ -602,7 +656,10 @@ async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:
 
 
 def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
-    """Like `gateway_jobs.prepare`, but an error concerns only this job. Blocking."""
+    """Prepare a job for aria2 and register its links with the gateway.
+
+    Any error is returned as a refusal of this job. Blocking.
+    """
     try:
         if document := running.job.document:
             running.job = replace(running.job, document=adapt_to_disk(document, running.job.folder))
@@ -615,7 +672,10 @@ def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
 
 
 def _removal_call(entry: Entry, *, may_announce: bool = False) -> Call:
-    """Return the next call that removes the download. Usually it is forced, because contacting trackers can take a minute."""
+    """Return the next call that is needed to remove a download from aria2.
+
+    The removal is forced unless a seeder `may_announce` its end, because contacting trackers can take a minute.
+    """
     if entry.status in ("active", "waiting", "paused"):
         return Call("aria2.remove" if may_announce and entry.seeder else "aria2.forceRemove", (entry.gid,))
     return Call("aria2.removeDownloadResult", (entry.gid,))

@@ -1,4 +1,4 @@
-"""The files of a download: their paths in the staging folder, and their own names.
+"""List the files of a download, with their paths in the staging folder and their final names.
 
 A running download has the same files as the finished one, so their numbers never change.
 """
@@ -36,9 +36,10 @@ def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
 
 
 def prepare_seeding(job: Aria2Job) -> None:
-    """Tell aria2 which pieces a complete torrent has. Blocking.
+    """Write a control file that tells aria2 which pieces a completed torrent has, so that it can seed again. Blocking.
 
-    Without a control file, it would offer those of files that were not selected. With an old one, it would download some again.
+    Without a control file, aria2 would also offer the pieces of files that were not selected. With an old one, it would
+    download some pieces again.
     """
     document = job.document
     assert document is not None  # only a task with a torrent seeds again
@@ -55,7 +56,8 @@ def prepare_seeding(job: Aria2Job) -> None:
 def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> tuple[StagedFile, ...]:
     """Return the files of a complete download. Blocking.
 
-    `members`: the paths that aria2 has selected of a Metalink. `plain`: what the gateway knows of a job without a document.
+    For a Metalink, `members` are the paths that aria2 has selected. For a plain link, `plain` is the file as the gateway has
+    named it.
     """
     document, folder = job.document, os.path.join(job.folder, "")
     if document and job.is_metalink:
@@ -75,7 +77,14 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
 def running_files(
     job: Aria2Job, active: Sequence[DetailFile], members: Mapping[str, DetailFile], plain: StagedFile | None
 ) -> tuple[DetailFile, ...]:
-    """Return the files of a running download. `active`: those to which its pieces belong. `members`: all of a Metalink."""
+    """Return the files of a running download, with their final names and their progress.
+
+    Args:
+        job: The download's job.
+        active: The files that aria2's current bitfield of pieces covers.
+        members: For a Metalink, all its selected files by path.
+        plain: For a plain link, the file as the gateway has named it.
+    """
     document = job.document
     if document and job.is_metalink:
         known = {**members, **{file.path: file for file in active}}
@@ -91,9 +100,9 @@ def running_files(
 
 
 def _metalink_files(document: DocumentFile, members: Collection[str]) -> list[StagedFile]:
-    """Return the selected files and their signatures, sorted by name.
+    """Return the selected files of a Metalink and their signatures, sorted by name.
 
-    Equal names are numbered only now, because variants for several languages or systems often share one.
+    Equal names get numbers only after the selection, because variants for several languages or systems often share a name.
     """
     chosen = [file for file in document.files if file.path in members]
     signed = (file for file in chosen if file.path in document.signed and f"{file.path}.sig" not in members)

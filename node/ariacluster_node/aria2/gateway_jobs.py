@@ -1,8 +1,8 @@
-"""Lead a job through the gateway: replace its HTTP links by the gateway's addresses, and decide on its connections.
+"""Route a job through the gateway: replace its HTTP links by the gateway's addresses, and decide on its connections.
 
-A download starts with one connection per link, like plain aria2c. More help if the server throttles each one, but every further
-request may use up the link. aria2 restarts a download whose options change, but not one that gets more URIs. It opens one
-connection per URI, so a download starts with each address once and gets duplicates when the gateway allows it.
+A download starts with one connection per link, like plain aria2c. More connections help if the server throttles each one, but
+every further request may use up the link. aria2 restarts a download whose options change, but not one that gets more URIs. It
+opens one connection per URI, so a download starts with each address once, and gets duplicates when the gateway allows it.
 """
 
 import asyncio
@@ -29,31 +29,40 @@ from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSp
 from ariacluster_node.state.retry import BAD_TORRENT
 
 BYTES_PER_CONNECTION = 512 << 20
-"""A sequential download gets a second connection, and one more per this many bytes. Each delays its copies by one part."""
+"""A download that runs in order gets a second connection, and one more for each this many bytes of its size. It gets no more,
+because each connection delays the nodes that copy the running download by one part."""
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""
 
 MIN_REMAINING_S = 2.0
-"""A download that ends sooner gains nothing from new connections."""
+"""A download that will end within this time gets no further connections, because it would gain nothing."""
 
-TIMEOUT_MARGIN_S, MAX_TIMEOUT_S = 20, 600
-"""aria2 waits longer than the gateway, which knows the cause. It refuses a longer timeout."""
+TIMEOUT_MARGIN_S = 20
+"""aria2's timeout is this much longer than the gateway's, so that the gateway fails first and can name the cause."""
+
+MAX_TIMEOUT_S = 600
+"""The longest timeout that aria2 accepts."""
 
 _TRACKER_FIELD = re.compile(r"(?<=[?&]tr=)[^&#]+")
 
 
 class GatewayJob(NamedTuple):
-    """A job as aria2 gets it. `data`: its torrent or Metalink. `padding_seeds`: addresses by the number of a file."""
+    """The arguments with which a job is added to aria2, with the gateway's addresses in place of its HTTP links."""
 
     uris: list[str]
     options: dict[str, Any]
     data: bytes = b""
+    """The job's torrent or Metalink, if it has one."""
     padding_seeds: dict[int, str] = {}  # noqa: RUF012
+    """The gateway address that serves each padding file of a torrent, by the file's number."""
 
 
 def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
-    """Register the job's links with the gateway. Blocking. Raises `InvalidInput` for a document that can't be read."""
+    """Register the job's links with the gateway, and return the job as aria2 gets it. Blocking.
+
+    `proxy` is the gateway's URL. Raises `InvalidInput` for a torrent or Metalink that can't be read.
+    """
     options = options_of(job) | {"all-proxy": proxy}
     for name in ("bt-tracker", "bt-exclude-tracker"):
         if name in options:
@@ -77,10 +86,10 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
             listed=job.listed,
         )
         prepared = GatewayJob(download.add_file(job.urls, spec), options)
-        # The version record needs to know the name that aria2 uses.
+        # An FTP download gets its name from the node, because the file's version is recorded under that name.
         usual = "" if download.files[0].mirrors else to_file_name(name_of_url(job.urls[0]))
         if download.ftp_links and (name := job.out or unusable_name(job) or usual):
-            options["out"] = staging_name(name)  # otherwise the gateway's response has the name
+            options["out"] = staging_name(name)  # For HTTP, the gateway's response names the file.
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
         download.has_ftp_login = "ftp-user" in options or "ftp-passwd" in options
@@ -116,7 +125,7 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         except InvalidInput as error:
             raise GatewayError(BAD_TORRENT, error.message) from None
 
-    @cache  # aria2 makes one download of the files whose torrent has the same address
+    @cache  # Files that share a torrent must get the same address for it, so that aria2 downloads them together.
     def address_of_torrent(link: str) -> str:
         if split(link).scheme == "magnet":
             return _magnet_for_aria2(link, download)
@@ -162,8 +171,13 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
 
 
 def split_call(job: Aria2Job, addresses: set[str], total: int, relays: int) -> Call:
-    """Return the call that opens as many connections to these addresses as the job's limits allow. `total`: its bytes."""
-    more = min(SPLIT - 1, max(relays, 1 + total // BYTES_PER_CONNECTION)) if job.in_order else SPLIT - 1
+    """Return the call that makes aria2 open further connections to these addresses.
+
+    For a download that runs in order, their number depends on its `total` bytes and on the number of `relays`.
+    """
+    more = SPLIT - 1
+    if job.in_order:
+        more = min(more, max(relays, 1 + total // BYTES_PER_CONNECTION))
     return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * more))
 
 

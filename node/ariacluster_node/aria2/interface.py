@@ -16,136 +16,152 @@ from ariacluster_node.storage.interface import Reserve, StagedFile
 
 
 class FetchedDocument(NamedTuple):
-    """The document that a link has led to. `metadata`: see `Task`."""
+    """The torrent or Metalink that a link has led to."""
 
     file: DocumentFile
     metadata: FileEntry
+    """The name and the size of the torrent or Metalink file itself."""
 
 
 class Download(msgspec.Struct, frozen=True, kw_only=True):
-    """A download as aria2 reports it, or all downloads of a Metalink together. Sizes in bytes, speeds in
-    bytes per second.
+    """The state of a download as aria2 reports it, or of all downloads of a Metalink together.
 
-    `status` is aria2's: active, waiting, paused, complete, error, removed. `seeding`: it is complete and active only to
-    upload. `validator`: of the server's response, see
-    `Version`. `page`: the title of the error page that the file seems to be. `error_kind`: set if the gateway knows the cause;
-    `error_message` is then a message for users. `retry_after`: delay in ms that the server asked for.
+    Sizes are in bytes, and speeds in bytes per second.
     """
 
     gid: str
     status: str
+    """aria2's status: `active`, `waiting`, `paused`, `complete`, `error` or `removed`."""
     total: int = 0
     completed: int = 0
     pieces: str = ""
-    """See `Detail`."""
+    """aria2's bitfield of the finished pieces in hex, with the first piece in the highest bit; empty if unknown."""
     speed: int = 0
     upload_speed: int = 0
     connections: int = 0
     error_code: int = 0
     error_message: str = ""
     error_kind: FailureKind | None = None
+    """The kind of failure, if the gateway knows the cause. `error_message` is then a message for users."""
     refusal: Unavailable | None = None
-    """For a group: the `NoRoom` that has ended its attempt."""
+    """For a group: the `NoRoom` error that has ended its attempt because the disk is too full."""
     seeding: bool = False
+    """Whether the download is complete, and active only to upload."""
     uploaded: int = 0
     seeders: int = 0
     page: str = ""
+    """The title of the error page that the file seems to be; else empty."""
     obstacle: Obstacle | None = None
-    """Set if that page asks for a login or a confirmation."""
+    """The login or confirmation that the downloaded page asks for, if the file is such a page."""
     is_index: bool = False
-    """The file is the index page of a folder."""
+    """Whether the file is a server's generated index of a folder."""
     validator: str = ""
+    """The strong ETag and date of the server's response, as in `Version.validator`."""
     retry_after: int = 0
+    """The time that the server has asked to wait before the next request, in ms."""
     extra_bytes: int = 0
-    """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
+    """The bytes that were fetched for clients who read the file while it downloads, in addition to `completed`."""
     relayed_bytes: int = 0
-    """Fetched by other nodes. They become part of `completed` a moment later. For a group, also those that it had before."""
+    """The bytes that other nodes have fetched as relays. They become part of `completed` a moment later. For a group, this
+    includes the bytes that it had before."""
     document: DocumentFile | None = None
-    """The Metalink that its link has just led to."""
+    """The Metalink that the download's link has led to in this attempt."""
     fetched: FetchedDocument | None = None
-    """The download is `paused` at this document. To get the content, add the job again with it as `linked_document`."""
+    """The torrent or Metalink that the link has led to, at which the download is `paused`. To get its content, add the job
+    again with this as `linked_document`."""
     is_dry: bool = False
-    """It is complete without any file, as its options ask."""
+    """Whether the download is complete without any file, because its options ask for none, as in a dry run."""
     files: tuple[StagedFile, ...] = ()
-    """Once it is complete: all files that it has produced, and no others."""
+    """All files that the download has produced, and no others; empty until it is complete."""
     completed_files: int = 0
-    """See `Checkpoint`."""
+    """For a group: the number of its files that are complete."""
     failed_files: int = 0
-    """See `Checkpoint`."""
+    """For a group: the number of its files that have failed."""
     result: Result | None = None
-    """Set once a group is complete. Its files are published already."""
+    """The result of a group, once that is complete. The group's files are published already."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """A download for aria2. `folder` exists and belongs to this job alone. `options`: validated aria2 options. `connections`:
-    limit per origin, 0 for the limit in the options. `document`: the torrent or Metalink to download instead of `urls`.
-    `size`: bytes that an earlier attempt has seen, or 0."""
+    """A download that the worker hands to the `Downloader`."""
 
     gid: str
     urls: tuple[str, ...]
     folder: Path
+    """The staging folder, which exists and belongs to this job alone."""
     document: DocumentFile | None = None
+    """The torrent or Metalink to download instead of `urls`."""
     out: str | None = None
+    """The file name that the user has chosen, if any."""
     options: Mapping[str, str] = {}
+    """The task's aria2 options, which have been validated."""
     headers: tuple[str, ...] = ()
     checksum: str | None = None
     connections: int = 0
+    """The most connections to each server; 0 leaves that to the options."""
     size: int = 0
+    """The size in bytes that an earlier attempt has seen, or 0."""
     listed: Listed | None = None
-    """See `TaskSpec`."""
+    """The facts from the listing of a folder or model, if the file comes from one."""
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     linked_document: DocumentFile | None = None
-    """The torrent or Metalink that `urls` have led to."""
+    """The stored torrent or Metalink that `urls` have led to earlier."""
     seed_only: bool = False
-    """The selected files of its torrent are complete and published, so aria2 must not write to them."""
+    """Whether the torrent is only to be seeded. Its selected files are complete and published, so aria2 must not write to
+    them."""
     counts_tries: bool = False
-    """See `GatewayDownload`."""
+    """Whether the cluster counts and repeats failed requests itself, so that aria2's own retries must not reach the server
+    until some bytes have arrived."""
     uploaded: int = 0
-    """With `seed_only`: the bytes from which aria2 continues to count."""
+    """With `seed_only`: the bytes that were uploaded earlier, from which aria2 continues to count."""
     group_id: str = ""
     """For a large file of a group: the id of its task, for which relays are chosen."""
     folder_spec: TaskSpec | None = None
     """For a large file of a folder: the request for that folder, whose cookies it shares."""
     group: Task | None = None
-    """Makes it the job for a whole group, which `GroupDownloads` runs instead of aria2."""
+    """The group's task, if this is the job for a whole group. `GroupDownloads` runs such a job instead of aria2."""
     in_order: bool = False
-    """Avoid gaps: other nodes can copy a running download only up to the first one."""
+    """Whether to download from start to end, because other nodes can copy a running download only up to its first gap."""
     reserve: Reserve | None = None
-    """Is awaited before aria2 gets the bytes of an HTTP response."""
+    """Reserves disk space. It is awaited before aria2 gets the bytes of an HTTP response."""
 
 
 class Aria2Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits over all downloads. `slots`: downloads at the same time. The others in bytes per second, 0 for no limit."""
+    """The limits for all downloads of a node together. Speeds are in bytes per second, 0 for no limit."""
 
     slots: int
+    """The most downloads that run at once."""
     download_limit: int = 0
     upload_limit: int = 0
 
 
 class Aria2Totals(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes per second over all downloads. `relayed_speed`: the part of `download_speed` that other nodes bring."""
+    """The speeds of all downloads of a node together, in bytes per second."""
 
     download_speed: int = 0
     upload_speed: int = 0
     relayed_speed: int = 0
+    """The part of the download speed that other nodes bring as relays."""
 
 
 class DetailFile(msgspec.Struct, frozen=True):
-    """A file of a download: `path` and `name` as in `StagedFile`, bytes in all and so far, and whether it is wanted.
-    `offset`: bytes before it in the pieces. `number`: as in `select-file`, 0 for a Metalink."""
+    """One file of a running download, with its progress. Sizes are in bytes."""
 
     path: str
+    """The file's path in the staging folder."""
     name: str
+    """The path that the finished file will have."""
     length: int
     completed: int
     selected: bool
     offset: int = 0
+    """The position of the file's first byte among all pieces of the download."""
     number: int = 1
+    """The file's number as in the option `select-file`; 0 in a Metalink."""
     available: int | None = None
-    """Bytes that can be read, if the pieces are those of another file of its Metalink."""
+    """The bytes that can be read, for a file of a Metalink that `Detail.pieces` doesn't cover; else None."""
     changed_at: int = 0
-    """In a group: the `Entry.changed_at` for which it is downloaded."""
+    """In a group: the `Entry.changed_at` of the listing's entry that is being downloaded."""
 
 
 def file_gid(group_id: str, number: int) -> str:
@@ -154,14 +170,15 @@ def file_gid(group_id: str, number: int) -> str:
 
 
 class Detail(msgspec.Struct, frozen=True, kw_only=True):
-    """Details of a running download. `pieces`: aria2's bitfield in hex, the first piece in the highest bit; empty if unknown.
-    `servers`: URI or `address:port` of every source, with its speed (bytes/s). `uploaded` in bytes."""
+    """The details of a running download: its pieces, files, servers and peers. Speeds are in bytes per second."""
 
     piece_length: int = 0
     piece_count: int = 0
     pieces: str = ""
+    """aria2's bitfield of the finished pieces in hex, with the first piece in the highest bit; empty if unknown."""
     files: tuple[DetailFile, ...] = ()
     servers: tuple[tuple[str, int], ...] = ()
+    """The URL of each server, or `address:port` of each peer, with its speed."""
     nodes: Mapping[str, tuple[int, int]] = {}
     """The bytes and the speed that each relay has brought, by its node id. The empty id stands for this node."""
     peers: tuple[LivePeer, ...] = ()
@@ -169,12 +186,13 @@ class Detail(msgspec.Struct, frozen=True, kw_only=True):
     seeders: int = 0
     upload_speed: int = 0
     uploaded: int = 0
+    """The bytes that were uploaded to peers."""
 
 
 class Downloader(Protocol):
-    """The aria2c of this node, restarted when it crashes. A restarted aria2c has no downloads: the worker adds them again.
+    """The aria2c of this node, which is restarted when it crashes.
 
-    Methods raise `Unavailable` while aria2c is down.
+    A restarted aria2c has no downloads, so the worker adds them again. Methods raise `Unavailable` while aria2c is down.
     """
 
     @property
@@ -190,7 +208,7 @@ class Downloader(Protocol):
         """Number of crashes and hangs since `start`. Being killed by another program does not count."""
 
     async def start(self) -> None:
-        """Start aria2c. `StartFailed` if there is none, it is too old, or it does not come up."""
+        """Start aria2c. Raises `StartFailed` if there is none, it is too old, or it does not come up."""
 
     async def stop(self) -> None:
         """Stop aria2c. Partial files and control files stay. Idempotent."""
@@ -202,13 +220,13 @@ class Downloader(Protocol):
         """
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Stop and forget downloads, and the ones that they started. Files stay. Unknown GID: no-op.
+        """Stop and forget downloads, and any downloads that they have started. Their files stay, and unknown GIDs are ignored.
 
-        Returns None or `Unavailable` for each.
+        Return for each GID None if it is gone, or else `Unavailable`.
         """
 
     async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
-        """Give a download other `live_options`. It keeps its connections. Unknown GID: no-op."""
+        """Change options of a running download (see `live_options`), which keeps its connections. An unknown GID is ignored."""
 
     async def reorder(self, gids: Sequence[str]) -> None:
         """Move waiting downloads to the end of the queue, in this order. Those that have started meanwhile continue."""
@@ -220,15 +238,18 @@ class Downloader(Protocol):
         """Return the details of a download, None if it is not running."""
 
     def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """Steer a running download to the byte `start` of the file `path`. Call it for as long as a reader waits.
+        """Make a running download prefer the byte `start` of the file `path`, for a client that waits to read there.
 
-        If aria2 won't get that byte soon, yield the first bytes of the range from the server, in the version that is being
-        downloaded. Yields nothing, or raises `Unavailable`, if the reader must wait for aria2.
+        Call this again for as long as the client waits. If aria2 won't get that byte soon, yield the first bytes of the range
+        from the server, in the version that is being downloaded. Yield nothing, or raise `Unavailable`, if the client must wait
+        for aria2.
         """
 
     async def set_limits(self, limits: Aria2Limits) -> None:
-        """Set the limits, for later restarts, too. Running downloads continue. If this raises `Unavailable`, the limits apply
-        from the next restart."""
+        """Set the limits for all downloads, also for later restarts of aria2c. Running downloads continue.
+
+        If this raises `Unavailable`, the limits apply from the next restart.
+        """
 
     def totals(self) -> Aria2Totals:
         """Return the speeds at the last `poll`."""

@@ -1,7 +1,8 @@
 """Follow links to documents: the torrent or Metalink behind a URL, and the torrent behind a magnet link.
 
 A document behind a URL is downloaded like any file. For a magnet link, aria2 fetches only the metadata and saves it as a
-.torrent. Either then runs like an upload: a Metalink at once, and a torrent when the cluster has stored and recorded it.
+.torrent. The document then runs as if the user had uploaded it: a Metalink at once, and a torrent when the cluster has stored
+and recorded it.
 
 aria2 also reports "complete" for a document that selects no file. So `check_completed` looks at every download that ends.
 """
@@ -39,10 +40,12 @@ from ariacluster_node.storage.safe_paths import list_tree
 log = structlog.get_logger()
 
 _HEAD_BYTES = 1024
-"""Enough to decompress the first byte of a gzip file."""
+"""The first bytes of a file that are read to recognize a torrent or an error page. They are enough to decompress the first byte
+of a gzip file."""
 
 MAX_CHAIN = 4
-"""Documents that may lead to each other. A Metalink may list itself."""
+"""The most Metalinks or torrents that may lead to one another in a row. Without a limit, a Metalink could list itself
+forever."""
 
 
 class Fault(NamedTuple):
@@ -53,21 +56,28 @@ class Fault(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """A job that aria2 reports as complete; see `complete_files`."""
+    """A job that aria2 reports as complete, with the facts that are needed to check it."""
 
     job: Aria2Job
     members: Collection[str] = ()
+    """For a Metalink, the paths that aria2 has selected."""
     plain: StagedFile | None = None
+    """For a plain link, the file as the gateway has named it."""
     addresses: Mapping[str, str] = {}
-    """The address that each file has come from, by its name."""
+    """The URL that each file has come from after redirects, by the file's name."""
 
 
 Verdict = Fault | Aria2Job | FetchedDocument | tuple[StagedFile, ...]
 
 
 def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
-    """Return for each job its fault, the job or document that continues it, or its files if it is really complete: none if
-    it asks for none. Blocking."""
+    """Check the jobs that aria2 reports as complete, and return a verdict for each. Blocking.
+
+    A verdict is one of these:
+    - A `Fault`, if the job has in fact failed.
+    - An `Aria2Job` or a `FetchedDocument`, if its link has led to a torrent or Metalink with which it goes on.
+    - The job's files, if it really is complete. There are none if its options ask for none, as in a dry run.
+    """
     results: list[Verdict] = []
     for ended in jobs:
         try:
@@ -89,8 +99,9 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, ad
         followed = _follow_document(job, job.folder / name, own_name or name, addresses) if name else None
         if isinstance(followed, Aria2Job | FetchedDocument):
             return followed
-        if job.linked_document and job.document is None and (followed or not name or _is_message(job.folder / name)):
-            if name:  # the link has expired, and this is the page that says so
+        can_fall_back = job.linked_document and job.document is None
+        if can_fall_back and (followed or not name or _is_message(job.folder / name)):
+            if name:  # The link has expired, and this file is only the page that says so.
                 (job.folder / name).unlink()
             return job.with_stored_document()
         if followed:
@@ -111,16 +122,24 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None, ad
 
 
 def _compare_with_listing(job: Aria2Job, path: Path) -> Fault | None:
-    """Check the rest of what a listing says: the gateway doesn't learn every size, and aria2 doesn't know Git's checksum."""
-    if job.listed and job.listed.size not in (None, size := path.stat().st_size):
-        return Fault(WRONG_CHECKSUM, message("failure.listed_size", listed=job.listed.size, sent=size))
+    """Return a fault if a finished file has another size or checksum than its listing gives.
+
+    This checks what was not checked before: the gateway doesn't learn every size, and aria2 doesn't know Git's checksum.
+    """
+    if job.listed:
+        size = path.stat().st_size
+        if job.listed.size not in (None, size):
+            return Fault(WRONG_CHECKSUM, message("failure.listed_size", listed=job.listed.size, sent=size))
     if job.checksum and not for_aria2(job.checksum) and not has_checksum(path, job.checksum):
         return Fault(WRONG_CHECKSUM, "failure.checksum")
     return None
 
 
 def _follow_magnet(job: Aria2Job) -> Verdict:
-    """Take the metadata that aria2 has saved, and give it the link's sources: aria2 knows only the gateway's addresses."""
+    """Return the torrent that aria2 has fetched for a magnet link, with the trackers, web seeds and peers of that link.
+
+    They must be added again, because aria2 knows only the gateway's addresses for them.
+    """
     info_hash, query = info_hash_of(job.urls[0]), split(job.urls[0]).query
     path = job.folder / f"{info_hash}.torrent"
     saved = path.read_bytes()  # aria2 accepts at most 8 MiB
@@ -137,7 +156,10 @@ def _follow_magnet(job: Aria2Job) -> Verdict:
 
 
 def _save_metadata(job: Aria2Job, document: DocumentFile) -> tuple[StagedFile, ...]:
-    """Write the torrent of a magnet link if the job asks for it. It has no passkeys, because other users can read it."""
+    """Save the torrent of a magnet link as a file if the job asks for it, and return that file.
+
+    Trackers with passkeys are left out, because other users can read the file.
+    """
     if document.peers is None or not job.is_set("bt-save-metadata"):
         return ()
     torrent = read_torrent(document.data)
@@ -155,7 +177,7 @@ def _is_message(path: Path) -> bool:
 def _remove_partial_files(folder: Path, found: Mapping[str, bool], keep: Container[Path]) -> None:
     """Remove the files that an earlier attempt has begun for another selection or Metalink, and empty folders."""
     if all(is_file and not name.endswith(SUFFIX) for name, is_file in found.items()):
-        return  # the usual case, which needs no further listing
+        return  # Usually there is neither a subfolder nor a control file, so nothing needs to be listed.
     for path in reversed([Path(entry) for entry in list_tree(folder)]):  # children before their folders
         if path.is_dir():
             with suppress(OSError):
@@ -177,8 +199,11 @@ def fault_of_empty(job: Aria2Job) -> Fault:
 def _follow_document(
     job: Aria2Job, path: Path, name: str, addresses: Mapping[str, str]
 ) -> Fault | Aria2Job | FetchedDocument | None:
-    """Return the document that `job` has downloaded as `name`, or the job for it, and remove that file. Return None for
-    other files."""
+    """If the downloaded file at `path` is a torrent or Metalink to follow, delete it and return how the job goes on.
+
+    That is the document under the file name `name`, the job for a Metalink's files, or the fault of a broken document. Return
+    None for any other file.
+    """
     is_metalink = path.name.lower().endswith(METALINKS)
     kind = "metalink" if is_metalink else "torrent"
     if not job.follows(kind) or (job.document and job.document.kind == "torrent"):
@@ -196,20 +221,26 @@ def _follow_document(
             raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT)
         if job.depth >= MAX_CHAIN:
             raise InvalidInput("metalink.invalid", reason=message("metalink.chain", most=MAX_CHAIN))
-        # The document may be stored, so its links must not inherit the secrets of this one.
+        # Relative links in the document must not inherit the login or query of its URL, because the document may be stored.
         address = without_login(addresses.get(path.name) or next(iter(job.urls), "")).partition("?")[0]
         document = file_of(kind, decompress(kind, data), job.options, address)
     except (InvalidInput, PayloadTooLarge) as error:
-        return Fault(BAD_METALINK if is_metalink else BAD_TORRENT, error.message) if is_named else None
+        if not is_named:  # The file only began like a torrent.
+            return None
+        return Fault(BAD_METALINK if is_metalink else BAD_TORRENT, error.message)
     path.unlink()
-    if not is_metalink or (job.is_set("pause-metadata") and not (job.document or job.linked_document)):
+    pauses_at_metalink = job.is_set("pause-metadata") and not (job.document or job.linked_document)
+    if not is_metalink or pauses_at_metalink:
         return FetchedDocument(document, FileEntry(name[:MAX_NAME_CHARS], len(data)))
     redirects = {**_with_logins(document.links, job.urls), **job.redirects}
     return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1, redirects=redirects)
 
 
 def _with_logins(links: Sequence[str], sources: Sequence[str]) -> dict[str, str]:
-    """Give the login of a Metalink's own link to its `links` to the same server. Return the new links by the old ones."""
+    """Add the login in a Metalink's own URLs (`sources`) to those of its `links` that lead to the same server.
+
+    Return the new links by the old ones.
+    """
     return {
         link: with_login(link, login)
         for source in sources
@@ -220,8 +251,10 @@ def _with_logins(links: Sequence[str], sources: Sequence[str]) -> dict[str, str]
 
 
 def _new_file(found: Mapping[str, bool]) -> str | None:
-    """Return the file that has just been downloaded, not partial ones from an earlier attempt. `found`: the names in the
-    job's folder, and whether each is a file."""
+    """Return the name of the one file that has just been downloaded, ignoring partial files; None if there is no such file.
+
+    `found` has the names in the job's folder, and whether each is a file.
+    """
     if METALINK_NAME in found:
         return METALINK_NAME
     own = (SUFFIX, f"{SUFFIX}__temp")

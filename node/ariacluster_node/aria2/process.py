@@ -32,23 +32,23 @@ GRACE_S = 5.0
 """Time for aria2c to save its control files after SIGTERM, before it is killed. It usually needs a second."""
 
 _START_TIMEOUT_S = 15.0
-"""aria2c answers after 0.05 s on an idle machine, but a small or busy one needs much longer."""
+"""The longest wait for a new aria2c to answer. It takes 0.05 s on an idle machine, but much longer on a small or busy one."""
 
 _CONNECT_RETRY_S = 0.02
 
 MAX_MEMORY_BYTES = 2 * 1024**3
-"""Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
-pieces. Above the limit it crashes, and the node finds the download that is to blame."""
+"""The memory limit of aria2c, which is far more than real downloads need. A server can make aria2c allocate any amount, by a
+huge length or a Metalink with tiny pieces. Above the limit it crashes, and the node finds the download that is to blame."""
 
 _START_ATTEMPTS = 5
-"""Another program may take a free port before aria2c binds it."""
+"""The number of tries to start aria2c, because another program may take the chosen port before aria2c binds it."""
 
 _CLOCK_STEP_S = 2.0
 """Tolerance for a process's start time, which depends on the wall clock."""
 
 
 class _ProcessId(msgspec.Struct, frozen=True):
-    """Identity of a process, which differs from that of a later one with the same pid."""
+    """The identity of a process. Its name and start time tell it apart from a later process with the same pid."""
 
     pid: int
     name: str
@@ -79,7 +79,7 @@ def write_pid_file(data: Path, pid: int) -> None:
     """Record in the data folder that `pid` is this node's aria2c. Blocking."""
     try:
         record = _PidFile(_ProcessId.of(psutil.Process(pid)), _ProcessId.of(psutil.Process()))
-    except psutil.Error:  # it has exited already, which the caller reports
+    except psutil.Error:  # aria2c has exited already, which the caller reports.
         return
     path = _pid_file(data)
     temporary = path.with_suffix(".new")
@@ -124,7 +124,10 @@ class Aria2Process:
 
     @classmethod
     async def start(cls, program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> "Aria2Process":
-        """Start aria2c on free ports. `data`: absolute path of the data folder. Raises `StartFailed`."""
+        """Start aria2c on free ports, and connect to it. Raises `StartFailed`.
+
+        `data` is the absolute path of the data folder. `on_event` gets aria2's notifications.
+        """
         await asyncio.to_thread(stop_orphan, data)
         failure = ""
         for _ in range(_START_ATTEMPTS):
@@ -152,7 +155,7 @@ def _limit_memory(pid: int) -> None:
 
 
 async def _start_once(program: Program, data: Path, flags: Aria2Flags, on_event: OnEvent) -> Aria2Process:
-    """Raise `Unavailable` if aria2c exits or does not respond, or if another program has its port."""
+    """Try once to start aria2c. Raises `Unavailable` if it exits or does not respond, or if another program has its port."""
     secret = secrets.token_hex(16)
     secret_file, error_file = data / "aria2c.secret.conf", data / "aria2c.err"
     rpc_port = _free_port()
@@ -196,7 +199,7 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags, on_event:
             await _terminate(process, gently=False)
         raise
     finally:
-        # Not in a thread: if the node is stopped while this waits, the new aria2c would be lost and keep running.
+        # The file is not deleted in a thread: if the node stopped during that wait, the new aria2c would be left running.
         with contextlib.suppress(OSError):
             secret_file.unlink()
 
@@ -216,7 +219,8 @@ async def _wait_for_rpc(
     opening = asyncio.create_task(_connect(port, secret, on_event))
     exited = asyncio.create_task(process.wait())
     try:
-        # aria2 keeps running if it can bind only [::1]. The program on 127.0.0.1 may then never respond.
+        # The timeout is needed: if another program has the port on 127.0.0.1, aria2 binds only [::1] and keeps running,
+        # and that other program may never respond.
         await asyncio.wait({opening, exited}, timeout=_START_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
         if opening.done():
             return opening.result()
@@ -279,26 +283,35 @@ def _first_line(path: Path) -> str:
 
 
 _KILLED = (-signal.SIGKILL, -signal.SIGTERM, 0, 7)
-"""Return codes after a signal from another program. aria2c handles SIGTERM, SIGINT and SIGHUP, and then exits with 7 if
-downloads are unfinished (aria2 manual, "Exit status")."""
+"""The return codes that mean that another program has ended aria2c with a signal. aria2c handles SIGTERM, SIGINT and SIGHUP,
+and then exits with 7 if downloads are unfinished (aria2 manual, "Exit status")."""
 
 
 class SupervisorTimings(msgspec.Struct, frozen=True, kw_only=True):
-    """All in seconds. `hang_timeout`: for the answer to a health check. `first_delay`, `max_delay`: before a restart.
-    `stable_after`: uptime that resets this delay."""
+    """The intervals and timeouts with which aria2c is supervised, in seconds."""
 
     check_interval: float = 2.0
+    """The time between two health checks."""
     hang_timeout: float = 10.0
+    """The longest wait for the answer to a health check."""
     first_delay: float = 0.5
+    """The delay before the first restart. It grows with each further crash, up to `max_delay`."""
     max_delay: float = 30.0
     stable_after: float = 60.0
+    """The uptime after which the delay before a restart is `first_delay` again."""
     idle_timeout: float = 15.0
     """Time without downloads after which aria2c is stopped, to free its memory."""
 
 
 class Aria2Supervisor:
-    """Owns aria2c. `launch` starts a new one; `on_start` is called with each one that runs, `on_exit` when it ended,
-    with whether another program killed it."""
+    """Keeps an aria2c running: restarts it when it exits or hangs, and stops it while it is not needed.
+
+    Args:
+        launch: Starts a new aria2c.
+        timings: The intervals and timeouts.
+        on_start: Is called with each aria2c that has started.
+        on_exit: Is called when aria2c has ended unexpectedly, with whether another program has killed it.
+    """
 
     def __init__(
         self,
@@ -332,6 +345,7 @@ class Aria2Supervisor:
 
     @property
     def is_on_standby(self) -> bool:
+        """Whether aria2c was stopped because it is not needed, and has not been started again."""
         return not self._awake.is_set()
 
     async def start(self) -> None:

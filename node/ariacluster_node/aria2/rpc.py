@@ -16,10 +16,10 @@ from ariacluster.domain.member import host_port
 log = structlog.get_logger()
 
 CALL_TIMEOUT_S = 10.0
-"""aria2 answers in milliseconds; one that takes this long hangs."""
+"""The timeout of a call. aria2 answers in milliseconds, so an aria2 that takes this long hangs."""
 
 UPLOAD_TIMEOUT_S = 60.0
-"""aria2 takes a second or two for the largest document, and more on a small machine."""
+"""The timeout for sending a torrent or Metalink. aria2 takes a second or two for the largest, and more on a small machine."""
 
 _CHUNK_BYTES = 3 * 64 * 1024
 """Bytes encoded at a time: a multiple of three, so that the base64 parts can be joined."""
@@ -27,9 +27,10 @@ _CHUNK_BYTES = 3 * 64 * 1024
 _LOOPBACKS = ("127.0.0.1", "[::1]")
 
 _CLOSE_TIMEOUT_S = 0.5
-"""A hanging aria2c does not complete the closing handshake."""
+"""The timeout for closing the WebSocket. It is short, because a hanging aria2c never completes the closing handshake."""
 
 DOWN = "engine.restarting"
+"""The code of the error message for a call while aria2c is not running."""
 
 _Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[Literal[False]]"
 
@@ -59,7 +60,7 @@ class _Error(msgspec.Struct):
 
 
 class _Message(msgspec.Struct):
-    """An answer (it has an id) or a notification (it has a method)."""
+    """A message from aria2: either an answer, which has an id, or a notification, which has a method."""
 
     id: int | None = None
     result: Any = None
@@ -69,7 +70,7 @@ class _Message(msgspec.Struct):
 
 
 class Rpc:
-    """An open connection. It does not reconnect; `closed` is set when it ends."""
+    """An open JSON-RPC connection to aria2c. It does not reconnect; the event `closed` is set when it ends."""
 
     def __init__(self, session: aiohttp.ClientSession, socket: _Socket, secret: str, on_event: OnEvent) -> None:
         self.closed = asyncio.Event()
@@ -83,10 +84,10 @@ class Rpc:
 
     @classmethod
     async def open(cls, port: int, secret: str, on_event: OnEvent = lambda method, gid: None) -> "Rpc":
-        """Connect to `port` on loopback and authenticate.
+        """Connect to aria2c at `port` on loopback, and authenticate. `on_event` gets aria2's notifications.
 
-        Raises `Unavailable` if nothing listens yet, and `Refused` if the secret is rejected, which means that it is not
-        our aria2c.
+        Raises `Unavailable` if nothing listens yet, and `Refused` if the secret is rejected, which means that it is not our
+        aria2c.
         """
         session = aiohttp.ClientSession()
         try:
@@ -108,7 +109,10 @@ class Rpc:
         return rpc
 
     async def call(self, method: str, *params: Any, timeout: float = CALL_TIMEOUT_S) -> Any:
-        """Return the result. Raises `Refused`, or `Unavailable` if the connection ends or `timeout` seconds pass."""
+        """Call a method and return its result.
+
+        Raises `Refused`, or `Unavailable` if the connection ends or `timeout` seconds pass.
+        """
         return await self._send(method, [self._token, *params], timeout)
 
     async def multicall(self, calls: Sequence[Call], *, timeout: float = CALL_TIMEOUT_S) -> list[Any]:
@@ -212,7 +216,10 @@ def _decode(data: bytes) -> _Message:
 
 
 async def _connect(session: aiohttp.ClientSession, port: int) -> _Socket:
-    """Try IPv4 and IPv6: some builds listen only on [::1] if the machine has no other IPv4 address than loopback."""
+    """Open the WebSocket over IPv4, or else over IPv6.
+
+    Some builds of aria2 listen only on [::1] if the machine has no other IPv4 address than loopback.
+    """
     for host in _LOOPBACKS:
         try:
             return await session.ws_connect(

@@ -29,11 +29,11 @@ KEYS = [
     "dir",
     "seeder",
 ]
-"""Requested keys. By default, aria2 would also send every file of every torrent."""
+"""The status keys that the node asks aria2 for. By default, aria2 would also send every file of every torrent."""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
-    """One download as aria2 reports it. Numbers are strings, so decode it in lax mode."""
+    """One download as aria2 reports it. aria2 sends numbers as strings, so this must be decoded with `strict=False`."""
 
     gid: str
     status: str
@@ -57,7 +57,10 @@ def entries(lists: Iterable[object]) -> list[Entry]:
 
 
 def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyType({})) -> dict[str, list[Entry]]:
-    """Group downloads by the GID of their job. `folders`: GIDs by folder, for Metalinks, whose GIDs aria2 chooses."""
+    """Group aria2's downloads by the GID of their job. The downloads of one job are its family; only a Metalink has several.
+
+    aria2 chooses the GIDs for a Metalink's files itself, so `folders` gives the job's GID by its staging folder.
+    """
     grouped = defaultdict(list)
     for entry in listed:
         grouped[folders.get(entry.dir, entry.gid)].append(entry)
@@ -65,7 +68,10 @@ def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyT
 
 
 def fold(root: str, family: Iterable[Entry]) -> Download:
-    """Combine the downloads of a job. The result is complete when all are, and failed as soon as one has failed."""
+    """Combine the downloads of the job with the GID `root`.
+
+    It is complete when all are, and failed as soon as one has failed.
+    """
     family = list(family)
     status = _worst(entry.status for entry in family)
     failed = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
@@ -95,7 +101,8 @@ def _worst(statuses: Iterable[str]) -> str:
 
 
 MAX_SERVERS = 100
-"""Only the fastest are reported; a torrent may have hundreds."""
+"""The most servers, peers and trackers in a download's details. A torrent may have hundreds of peers, so only the fastest are
+kept."""
 
 DETAIL_KEYS = [
     "status",
@@ -172,7 +179,10 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
 
 
 async def member_files(rpc: Rpc, family: Sequence[Entry], job: Job) -> dict[str, DetailFile]:
-    """Return the selected files of all downloads of a family by path. Only those of complete downloads are available."""
+    """Return the selected files of all downloads of a job (its `family`), by path.
+
+    A file counts as `available` only if its download is complete.
+    """
     answers = await rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
     files = (
         msgspec.structs.replace(_file(file, job), available=file.length if entry.status == "complete" else 0)
@@ -190,10 +200,10 @@ def _file(file: _File, job: Job, offset: int = 0, number: int = 1) -> DetailFile
 
 
 def _servers(answer: Any) -> list[tuple[str, int]]:
-    """Return the servers. aria2 rejects the call for torrents, which have none."""
+    """Return the URL and the speed of each server in an answer to `getServers`. aria2 refuses that call for torrents."""
     if isinstance(answer, Refused):
         return []
-    return [(s["currentUri"], int(s["downloadSpeed"])) for file in answer for s in file["servers"]]
+    return [(server["currentUri"], int(server["downloadSpeed"])) for file in answer for server in file["servers"]]
 
 
 def _peers(answer: Any) -> list[LivePeer]:

@@ -55,9 +55,8 @@ async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
     try:
         found = bucket or await find_bucket(walk)
     except GatewayError as error:
-        if error.status == 403 and (
-            single := await _as_object(walk)
-        ):  # many buckets with public objects can't be listed
+        # many buckets with public objects can't be listed
+        if error.status == 403 and (single := await _as_object(walk)):
             return single
         raise
     name = await _add_objects(walk, *found)
