@@ -21,7 +21,7 @@ from ariacluster_node.sources.hugging_face import list_hugging_face
 from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.page_budget import PageBudget
-from ariacluster_node.sources.page_requests import Pages
+from ariacluster_node.sources.page_requests import PageRequests
 from ariacluster_node.sources.s3 import find_bucket, list_s3
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.webdav import fetch_properties, list_share, list_webdav, share_address
@@ -63,7 +63,7 @@ class SourceLister:
     async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
         session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         session.cookies = self._network.group_cookies.renew(spec)
-        walk = Walk(spec, session, Pages(session, self._budget))
+        walk = Walk(spec, session, PageRequests(session, self._budget))
         scheme = split(walk.link).scheme
         source = _SOURCES.get(spec.group.source if spec.group and spec.group.source else scheme)
         if source is None and scheme not in ("http", "https"):
@@ -84,7 +84,10 @@ class SourceLister:
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
         session = OriginSession(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         try:
-            with closing(Pages(session, self._budget)) as pages, await pages.fetch(spec.urls[0], method=method) as page:
+            with (
+                closing(PageRequests(session, self._budget)) as pages,
+                await pages.fetch(spec.urls[0], method=method) as page,
+            ):
                 return page.body
         except GatewayError as error:
             raise ListingFailed("listing.failed", error=error.message) from None

@@ -22,7 +22,9 @@ class Namesakes:
         self._database: TemporaryDatabase | None = None
         """Most listings have no such files."""
 
-    def __bool__(self) -> bool:
+    @property
+    def has_files(self) -> bool:
+        """Whether the listing has any file whose link doesn't follow from its path."""
         return self._database is not None
 
     def note(self, entry: Entry) -> None:

@@ -89,34 +89,73 @@ class Page:
         self.close()
 
 
-class _Pace:
-    """Spaces out the requests to a server that refuses some. Times are those of the event loop."""
+class _Backoff:
+    """Decides when the requests of one listing start, and when a failed one is repeated. Times are those of the event loop.
+
+    A failed request waits for its own delay. If the server is busy, all requests also keep a gap between their starts.
+    """
 
     def __init__(self) -> None:
-        self._gap_s = self._last_start = self._slowed_at = self._not_before = 0.0
-        self._turn = asyncio.Lock()
+        self._gap_s = 0.0
+        """The shortest time between the starts of two requests."""
+        self._last_start = self._slowed_at = self._not_before = 0.0
+        self._starting = asyncio.Lock()
+        self._has_answered = False
+        self._failures_in_a_row = 0
+        """The pages that have failed with all their retries since the last success."""
+
+    @property
+    def _has_given_up(self) -> bool:
+        return self._failures_in_a_row >= FAILURES_TO_GIVE_UP
 
     async def wait(self) -> float:
-        """Return the time once a request may start."""
+        """Wait until a request may start, and return that time. Once retries are given up, return 0 at once."""
+        if self._has_given_up:
+            return 0.0
         now = asyncio.get_running_loop().time
-        async with self._turn:
+        async with self._starting:
             if (delay := max(self._last_start + self._gap_s, self._not_before) - now()) > 0:
                 await asyncio.sleep(delay)
             self._last_start = now()
         return self._last_start
 
+    def note_success(self) -> None:
+        """Record that the server has answered, and shorten the gap between requests."""
+        self._has_answered, self._failures_in_a_row = True, 0
+        self._gap_s *= GAP_AFTER_SUCCESS
+
+    def note_failure(self, error: GatewayError, retries: int, started_at: float) -> float | None:
+        """Record that a request has failed after `retries` retries. Return the seconds until the next one; None to give up."""
+        delays = list(self._delays_after(error))
+        if not delays:
+            return None
+        if retries >= len(delays):
+            self._failures_in_a_row += 1
+            return None
+        if error.kind is FailureKind.THROTTLED and self._has_answered:
+            self.slow_down(started_at, error.retry_after / 1000)
+        return max(delays[retries], error.retry_after / 1000)
+
     def slow_down(self, started_at: float, wait_s: float) -> None:
+        """Start no request for `wait_s`, and double the gap, unless the refused request started around the last doubling."""
         now = loop_time()
         self._not_before = max(self._not_before, now + wait_s)
         if started_at >= self._slowed_at + LIMIT_WINDOW_S:
             self._gap_s = min(max(2 * self._gap_s, MIN_GAP_S), MAX_GAP_S)
             self._slowed_at = now
 
-    def speed_up(self) -> None:
-        self._gap_s *= GAP_AFTER_SUCCESS
+    def _delays_after(self, error: GatewayError) -> Iterator[float]:
+        """Yield the delay before each retry of a request that fails with this error; none if it is not to be repeated."""
+        is_temporary = error.kind is FailureKind.THROTTLED or error.status in (TRY_AGAIN, 500)
+        takes_too_long = error.code == TIMEOUT or error.retry_after > MAX_WAIT_S * 1000
+        if not is_temporary or takes_too_long or self._has_given_up:
+            return
+        yield from RETRY_DELAYS_S
+        if self._has_answered:
+            yield from RATE_LIMIT_DELAYS_S.get(error.status, ())
 
 
-class Pages:
+class PageRequests:
     """The HTTP requests of one listing."""
 
     def __init__(self, session: OriginSession, budget: PageBudget) -> None:
@@ -124,9 +163,8 @@ class Pages:
         self._budget = budget
         self._shares: set[Share] = set()
         self._connections = asyncio.Semaphore(CONNECTIONS)
-        self._pace = _Pace()
-        self._received_bytes = self._failures_in_a_row = 0
-        self._has_answered = False
+        self._backoff = _Backoff()
+        self._received_bytes = 0
 
     async def fetch(
         self,
@@ -142,34 +180,20 @@ class Pages:
         The body stays empty unless `wants` accepts the response by its `head`. `weight`: the bytes of memory that the caller
         needs for each byte of the body. Raises `GatewayError` and `ListingFailed`.
         """
-        tries = 0
+        retries = 0
         while True:
-            started_at = await self._pace.wait() if self._failures_in_a_row < FAILURES_TO_GIVE_UP else 0.0
+            started_at = await self._backoff.wait()
             try:
                 page = await self._request(url, headers or {}, method, None if method == "HEAD" else wants, weight)
             except GatewayError as error:
-                delays = list(self._delays_after(error))
-                if tries >= len(delays):
-                    self._failures_in_a_row += bool(delays)
+                delay_s = self._backoff.note_failure(error, retries, started_at)
+                if delay_s is None:
                     raise
-                if error.kind is FailureKind.THROTTLED and self._has_answered:
-                    self._pace.slow_down(started_at, error.retry_after / 1000)
-                await asyncio.sleep(max(delays[tries], error.retry_after / 1000))
-                tries += 1
+                await asyncio.sleep(delay_s)
+                retries += 1
             else:
-                self._has_answered, self._failures_in_a_row = True, 0
-                self._pace.speed_up()
+                self._backoff.note_success()
                 return page
-
-    def _delays_after(self, error: GatewayError) -> Iterator[float]:
-        """Yield the delay before each retry that such an error deserves."""
-        is_temporary = error.kind is FailureKind.THROTTLED or error.status in (TRY_AGAIN, 500)
-        takes_too_long = error.code == TIMEOUT or error.retry_after > MAX_WAIT_S * 1000
-        if not is_temporary or takes_too_long or self._failures_in_a_row >= FAILURES_TO_GIVE_UP:
-            return
-        yield from RETRY_DELAYS_S
-        if self._has_answered:
-            yield from RATE_LIMIT_DELAYS_S.get(error.status, ())
 
     async def _request(
         self, url: str, headers: Mapping[str, str], method: str, wants: Wants | None, weight: int

@@ -16,7 +16,7 @@ from ariacluster_node.sources.entry_table import EntryTable
 from ariacluster_node.sources.gguf import tags_of
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.namesakes import Namesakes
-from ariacluster_node.sources.page_requests import LimitReached, Pages
+from ariacluster_node.sources.page_requests import LimitReached, PageRequests
 from ariacluster_node.sources.paths import clean_path, last_name, problem_of, shown
 from ariacluster_node.system.concurrency import in_turns
 
@@ -39,7 +39,7 @@ MAX_FILE_BYTES = 2**45
 class Walk:
     """The listing of a group's folder. Its methods raise `LimitReached`."""
 
-    def __init__(self, spec: TaskSpec, session: OriginSession, pages: Pages) -> None:
+    def __init__(self, spec: TaskSpec, session: OriginSession, pages: PageRequests) -> None:
         self.spec, self.link, self.session = spec, spec.urls[0], session
         self.pages = pages
         group = spec.group or GroupSpec()
@@ -161,7 +161,7 @@ class Walk:
             entries=self.entries,
             file_count=self.file_count,
             revision=revision,
-            namesakes=self._namesakes,
+            namesakes=self._namesakes if self._namesakes.has_files else None,
         )
 
 

@@ -405,14 +405,14 @@ async def test_large_pages_of_all_listings_take_turns(monkeypatch: pytest.Monkey
     script = site({"/d/": index(*(f"{n}/" for n in range(4)))} | {f"/d/{n}/": large for n in range(4)})
     open_pages: list[page_requests.Page] = []
     held = []
-    read = page_requests.Pages._read
+    read = page_requests.PageRequests._read
 
     async def watched_read(*arguments: Any, **keywords: Any) -> page_requests.Page:
         open_pages.append(page := await read(*arguments, **keywords))
         held.append(sum(len(one.body) for one in open_pages))
         return page
 
-    monkeypatch.setattr(page_requests.Pages, "_read", watched_read)
+    monkeypatch.setattr(page_requests.PageRequests, "_read", watched_read)
     network = OriginNetwork(Resolver().addresses, allow_local=True)
     shared = lister.SourceLister(network, SystemClock())
     async with scripted(script) as server:
@@ -529,7 +529,7 @@ async def test_busy_server_is_asked_again() -> None:
 
 async def test_refusals_within_one_window_slow_a_listing_down_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_requests, "MAX_GAP_S", 60.0)
-    pace = page_requests._Pace()
+    pace = page_requests._Backoff()
     for _ in range(3):
         pace.slow_down(await pace.wait(), wait_s=0)
     assert pace._gap_s == page_requests.MIN_GAP_S
