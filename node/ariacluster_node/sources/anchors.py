@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ariacluster_node.system.concurrency import in_turns
 
 MAX_TEXT_BYTES = 2_048
-"""The part of a link's content that is read. Icons in SVG may come before the text."""
+"""The most bytes of a link's content that are searched for its text. Icons in SVG may come before the text."""
 
 # Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
 _TOKEN = re.compile(
@@ -25,7 +25,7 @@ _TOKEN = re.compile(
 _HREF = re.compile(rb"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
 _REL_NEXT = re.compile(rb"""(?:^|\s)rel\s*+=\s*+(?:["'][\w ]{0,99}?)?\bnext\b""", re.IGNORECASE)
 _ENTITY = re.compile(r"&#?\w{1,32};")
-"""In an attribute, `&copy` without a semicolon is no entity."""
+"""Matches an HTML entity in an attribute. The semicolon is required, because `&copy` without it is part of a query there."""
 _END_OF_ANCHOR = re.compile(rb"</?a[\s>]", re.IGNORECASE)
 _TAG = re.compile(rb"<[^<>]*+>?")
 
@@ -33,32 +33,35 @@ _FRAME = (b"address", b"footer", b"header", b"nav")
 
 
 class Anchor(NamedTuple):
-    """A tag that has a link."""
+    """An HTML tag with an `href`, and its position on the page."""
 
     tag: bytes
-    """`a`, `base` or `link`."""
+    """The tag's name: `a`, `base` or `link`."""
     href: str
     text: str
-    """Without the tags in it, such as an icon."""
+    """The link's visible text, without the tags in it, such as an icon."""
     size: int | None
-    """The file's size in bytes, if the page has it in the form of nginx."""
+    """The file's size in bytes, if it follows the link as in nginx's index pages."""
     is_next: bool
-    """It has `rel="next"`."""
+    """Whether the tag has `rel="next"`."""
     section: int
-    """A number that grows at the start and end of each list, table and paragraph."""
+    """A number that identifies the part of the page with the link. It grows at the start and end of each list, table and
+    paragraph."""
     is_in_table: bool
-    """Its section is a `table` or `pre`, in which web servers list files."""
+    """Whether the link is in a `table` or `pre`, in which web servers list files."""
     is_in_frame: bool
-    """It is in the header, footer or menu of the page."""
+    """Whether the link is in the header, footer or menu of the page."""
 
 
 async def anchors_in(body: bytes) -> AsyncIterator[Anchor]:
+    """Yield the links of an HTML page in their order, except those in comments and scripts."""
     skip_to = b""
     section = frame_depth = 0
     is_in_table = False
     async for token in in_turns(_TOKEN.finditer(body)):
         if skip_to:
-            skip_to = b"" if skip_to in token[0].lower() else skip_to
+            if skip_to in token[0].lower():
+                skip_to = b""
         elif token["skipped"]:
             skip_to = b"-->" if token[0] == b"<!--" else b"</script"
         elif token["boundary"]:

@@ -21,40 +21,43 @@ from ariacluster_node.system.concurrency import in_turns, race
 MAX_FOLDERS = 250_000
 
 MAX_FOLDER_CHARS = 32 * 1024 * 1024
-"""Limit of the names in one folder. It is enough for 100,000 files with the longest names."""
+"""The most characters in all names of one folder together. It is enough for 100,000 files with the longest names."""
 
 MAX_REPEATS = 24
-"""Folders on one path that may look like one above them. After 32 or 40 symbolic links, a loop would seem to end."""
+"""The most folders on one path that may have the same children as a folder above them, before the path counts as a loop. It
+must be below 32, because servers stop following symbolic links after 32 or 40, so that a loop would seem to end."""
 
 
 class Child(NamedTuple):
-    """A file or subfolder. `size` and `version`: see `Entry`."""
+    """A file or subfolder that a folder's listing names."""
 
     name: str
-    """As the server has it. It has slashes if a page links to something further down."""
+    """The name as the server has it. It contains slashes if a page links to something in a subfolder."""
     url: str
     is_folder: bool = False
     size: int | None = None
     version: str = ""
+    """A text that changes whenever the file does, such as its date or ETag; empty if unknown."""
     is_unsure: bool = False
-    """Only a further request can tell whether this file is a folder."""
+    """Whether only a further request can tell if this is a file or a folder."""
     is_nameless: bool = False
-    """Its `name` is only the end of a link such as `get.php?id=5`."""
+    """Whether the real name is unknown, so that `name` is only the end of a link, such as `get.php?id=5`."""
     saved_as: str = ""
-    """The path that the server has revealed for a nameless file. Several may have the same one."""
+    """The path that the server has revealed for a nameless file. Several files may have the same path."""
     variant: str = ""
-    """The fields of its link that are not understood. Links with the same name and other fields may be other files."""
+    """The query fields of the link whose meaning is unknown, such as `year=2023`. Links with the same name and other fields may
+    be other files."""
     may_be_listing: bool = False
-    """Its link has the path of an index page, so a page there shows the folder in which this child is."""
+    """Whether the link has the path of an index page, as `?s=2` has, and so may only show its folder in another way."""
     is_aside: bool = False
-    """The page only mentions it, as a README does. It need not exist."""
+    """Whether a page only mentions the file, as a README does, instead of listing it. Such a file need not exist."""
 
 
 class _Level(NamedTuple):
-    """A folder on the way to another one."""
+    """One of the folders on the path to a folder that is being read, as far as the detection of loops needs it."""
 
     fingerprint: int
-    """A hash of the names in it."""
+    """A hash of the names of the folder's children."""
     child_count: int
     path_length: int
 
@@ -65,20 +68,23 @@ class Folder:
     def __init__(self, tree: "_Tree", number: int, url: str, path: str) -> None:
         self.url = url
         self.path = path
-        """As the server has it; empty for the folder of the group."""
+        """The path below the group's folder, as the server spells it; empty for the group's folder itself."""
         self.number = number
-        self.child_count = self.fingerprint = 0
+        self.child_count = 0
+        self.fingerprint = 0
+        """A hash of the names of the children, by which a loop of symbolic links is recognized."""
         self.has_subfolders = self.has_unsized_files = self.has_variants = False
         self._tree = tree
         self._chars = self._last_yielded = 0
 
     def path_of(self, name: str) -> str:
+        """Return the path of this folder's child `name`, relative to the group's folder."""
         return f"{self.path}/{name}" if self.path else name
 
     def add(self, child: Child, *, rank: int = 0, from_top: bool = False) -> None:
-        """Add a child. Of several links to it, that with the lowest `rank` counts. Raises `LimitReached`.
+        """Add a child. Of several links to the same child, the one with the lowest `rank` counts. Raises `LimitReached`.
 
-        `from_top`: its name is relative to the folder of the group.
+        With `from_top`, the child's name is relative to the group's folder instead of this one.
         """
         self._chars += len(child.name)
         if self._chars > MAX_FOLDER_CHARS:
@@ -106,31 +112,34 @@ class Folder:
             yield child
 
     def has_link(self, path: str, variant: str) -> bool:
-        """Return whether any page has had such a link, even if it was removed since."""
+        """Return whether any page has linked to this path with this `Child.variant`, even if the child was removed since."""
         return self._tree.exists("path = ? AND variant = ?", _key(path), _key(variant))
 
     def has_folder(self, path: str) -> bool:
+        """Return whether a folder with this path has been found anywhere in the listing so far."""
         return self._tree.has_folder(path)
 
     def has_file(self, path: str) -> bool:
+        """Return whether a file with this path has been found anywhere in the listing so far."""
         return self._tree.has_file(path)
 
     def has_rival(self, child: Child) -> bool:
-        """Return whether another file has the path of one of the `children`."""
+        """Return whether another link has this child's path but another query, as `a.csv?year=2023` and `a.csv` do."""
         condition = "path = ? AND NOT is_folder AND variant != ? AND child NOTNULL"
         return self.has_variants and self._tree.exists(condition, _key(child.name), _key(child.variant))
 
     def correct(self, child: Child, corrected: Child | None) -> None:
-        """Replace or remove one of the `children`."""
+        """Replace one of this folder's `children` by `corrected`, or remove it if that is None."""
         self._tree.correct(self.number, child, corrected)
 
     def skip_rest(self, reason: str) -> None:
-        """Note that the folder may have further children."""
+        """Report that this folder could not be read completely, and so may have further children. `reason` is a message."""
         self._tree.walk.skip(self.path, reason)
 
 
 Read = Callable[[Folder], Awaitable[None]]
-"""Adds the children of a folder. If it raises `GatewayError` or `ListingFailed`, those that it has added still count."""
+"""Reads one folder from the server and adds its children. If it raises `GatewayError` or `ListingFailed`, the children that it
+has added still count."""
 
 
 async def add_tree(walk: Walk, url: str, read: Read, workers: int = CONNECTIONS) -> None:
@@ -154,7 +163,7 @@ class _Tree:
         self._run("CREATE TABLE unread (path BLOB PRIMARY KEY, depth, folder) WITHOUT ROWID")
         self._run("CREATE INDEX by_depth ON unread (depth)")
         self._tickets: asyncio.Queue[None] = asyncio.Queue()
-        """One for each row that was added to `unread`."""
+        """A queue with one item for each folder that was added to the table `unread`, which wakes a worker."""
         self._loops: set[str] = set()
         self._child_count = self._folder_count = self._stored_bytes = 0
 
@@ -200,7 +209,10 @@ class _Tree:
         return self.exists("path = ? AND NOT is_folder AND child NOTNULL", _key(path))
 
     def _is_view_of_file(self, path: str) -> bool:
-        """Return whether a path is below a listed file, as `a.zip/view` is. One with an extension may be a file of its own."""
+        """Return whether a path is only a page about a listed file, as `a.zip/view` is.
+
+        A path with an extension doesn't count, because it may be a file of its own.
+        """
         if extension_of(path):
             return False
         while not self.has_folder(path := path.rpartition("/")[0]):
@@ -232,7 +244,7 @@ class _Tree:
     async def _work(self) -> None:
         while True:
             await self._tickets.get()
-            # Depth first, because a loop that branches has millions of folders in its upper levels.
+            # The deepest folder comes first, to find loops early: a branching loop has millions of folders in its upper levels.
             if row := self._run("SELECT path, folder FROM unread ORDER BY depth DESC LIMIT 1").fetchone():
                 self._run("DELETE FROM unread WHERE path = ?", row[0])
                 number, url, path, above = marshal.loads(row[1])
@@ -264,7 +276,7 @@ class _Tree:
         self._leave_loop(folder.path, levels)
 
     def _leave_loop(self, path: str, levels: list[_Level]) -> None:
-        """If the folder is in a loop, forget all that was found in that loop."""
+        """If the folder at `path` lies in a loop of symbolic links, forget all that was found in that loop."""
         parents = accumulate(path.split("/"), "{}/{}".format)
         loop = next((parent for parent in parents if parent in self._loops), None)
         if loop is None:
@@ -272,7 +284,7 @@ class _Tree:
                 return
             loop = path[: start.path_length]
             self._loops.add(loop)
-            # Folders that have nothing but one subfolder may be a long chain with files at its end.
+            # What looks like a loop of folders with a single subfolder may be a long chain with files at its end.
             self.walk.skip(loop, "listing.loop", may_hide_files=start.child_count == 1)
         below = _key(f"{loop}/"), _key(f"{loop}0")  # "0" follows "/"
         self._run("DELETE FROM found WHERE path >= ? AND path < ?", *below)
@@ -281,7 +293,7 @@ class _Tree:
 
 
 def _start_of_loop(levels: list[_Level]) -> _Level | None:
-    """Return the first folder of a loop, if enough folders on a path repeat one above them."""
+    """Return the folder at which a loop begins, if enough folders on a path repeat a folder above them; else None."""
     counts = Counter[int]()
     repeats = 0
     for level in levels:
@@ -291,7 +303,7 @@ def _start_of_loop(levels: list[_Level]) -> _Level | None:
         counts[level.fingerprint] += 1
     if repeats <= MAX_REPEATS:
         return None
-    # Another folder on the path may have repeated once by chance, and its files are real.
+    # The loop begins at the folder that repeats most. Another folder may have repeated once by chance, and have real files.
     [(most_frequent, _)] = counts.most_common(1)
     return [level for level in levels if level.fingerprint == most_frequent][1]
 

@@ -23,7 +23,8 @@ from ariacluster_node.system.concurrency import in_turns
 MAX_INTERIM_REPLIES = 10
 
 PIPELINED_COMMANDS = 32
-"""LIST has no exact dates, and a round trip for each file would take minutes."""
+"""The number of MDTM commands that are sent before their replies are read. LIST has no exact dates, and a round trip for each
+file would take minutes."""
 
 _UNIX = re.compile(
     rb"(?P<type>[-a-zD])[-a-zA-Z]{9}\S? .{0,200}?(?<= )(?P<size>\d{1,19}) +"
@@ -34,7 +35,7 @@ _WINDOWS = re.compile(
 )
 _TOTAL = re.compile(rb"(?:[^\s=]+ [\d.,]+[KMGT]?)?")
 _OWN_FOLDER = re.compile(rb"\A(?:\S*;)?type=[cp]dir;", re.IGNORECASE)
-"""MLSD also lists the folder itself and its parent."""
+"""Matches the lines in which MLSD lists the folder itself and its parent."""
 _LINE_BREAK = re.compile(rb"[\r\n\0]")
 
 Kind = Literal["file", "folder", "link", "other"]
@@ -43,17 +44,18 @@ _KINDS: dict[bytes, Kind] = {b"file": "file", b"-": "file", b"dir": "folder", b"
 
 
 class Line(NamedTuple):
-    """An entry of a listing. `modified`: empty unless it is exact."""
+    """One parsed line of an FTP server's listing."""
 
     name: bytes
     kind: Kind
     size: int | None = None
     modified: str = ""
+    """The modification time as the server gives it; empty unless it is exact."""
 
 
 def parse_mlsd(line: bytes) -> Line:
-    """Raises `ListingFailed`."""
-    # Against the RFC, the target of a symbolic link may put a space into the facts.
+    """Parse a line of the reply to MLSD. Raises `ListingFailed` if it is malformed."""
+    # Some servers break the RFC with a space inside the facts, in the target of a symbolic link.
     text, _, name = line.partition(b"; " if b"; " in line else b" ")
     facts = dict(fact.partition(b"=")[::2] for fact in text.lower().split(b";"))
     if not name or not (kind := facts.get(b"type")):
@@ -64,7 +66,7 @@ def parse_mlsd(line: bytes) -> Line:
 
 
 def parse_list(line: bytes) -> Line:
-    """Raises `ListingFailed`."""
+    """Parse a line of the reply to LIST, in the format of Unix or Windows. Raises `ListingFailed` if it has neither."""
     if (found := _UNIX.fullmatch(line) or _WINDOWS.fullmatch(line)) is None:
         raise _unreadable(line)
     if found["type"] in (b"l", b"<JUNCTION>", b"<SYMLINK>", b"<SYMLINKD>"):
@@ -78,7 +80,7 @@ def _unreadable(line: bytes) -> ListingFailed:
 
 
 async def list_ftp(walk: Walk) -> Listing:
-    """Use one connection, because many servers allow only a few."""
+    """List an FTP folder with its subfolders. This uses one connection, because many servers allow only a few."""
     session, target = walk.session, split(walk.link)
     route = await session.network.route(target, session.options, session.local_servers)
     async with AsyncExitStack() as connection:
@@ -121,28 +123,35 @@ async def _connect(
 
 
 class _Client:
-    """A control connection. Like aria2, it doesn't ask for UTF-8: the server must spell the names the same for both."""
+    """An FTP control connection for listing folders.
+
+    Like aria2, it doesn't ask for UTF-8, because the server must spell the names in the same way for both.
+    """
 
     def __init__(self, walk: Walk, route: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._walk, self._reader, self._writer = walk, reader, writer
         self._route = route.to_peer_of(writer)
         self._home = b""
         self._commands = [b"MLSD", b"LIST -a", b"LIST"]
-        """Those left to try. Most servers need `-a` to show hidden files, but others look for a file of that name."""
+        """The commands for a listing that are left to try. Most servers need `-a` to show hidden files, but others look for a
+        file of that name."""
         self.is_out_of_step = False
-        """A command was interrupted, so its reply could be taken for that of the next one."""
+        """Whether a command was interrupted, so that its reply could be taken for that of the next command."""
 
     async def log_in(self) -> None:
         user, password = login_of(self._walk)
         self._check(await self._final_reply(), b"")
         if (await self._require(b"USER", user)).code != 230:
             await self._require(b"PASS", password)
-        await self._require(b"TYPE", b"I")  # for SIZE
+        await self._require(b"TYPE", b"I")  # Servers answer SIZE only in binary mode.
         home = re.search(rb'"((?:[^"]|"")*)"', (await self._require(b"PWD")).data)
         self._home = home[1].replace(b'""', b'"').rstrip(b"/") if home else b""
 
     def _path_of(self, url: str) -> bytes:
-        """A link begins at the home folder, or with `%2F` at the root (RFC 1738, section 3.2.2)."""
+        """Return the absolute path on the server that a link stands for.
+
+        A link's path begins at the home folder, or with `%2F` at the root (RFC 1738, section 3.2.2).
+        """
         path = unquote_to_bytes(split(url).path.strip("/"))
         return b"/" + path.lstrip(b"/") if path.startswith(b"/") else self._home + b"/" + path
 
@@ -152,13 +161,14 @@ class _Client:
 
     async def read_folder(self, folder: Folder) -> None:
         self.is_out_of_step = True
-        # LIST would take a path for options or a pattern.
+        # Change to the folder first, because LIST could mistake a path for options or a pattern.
         reply = await self._ask(b"CWD", path := self._path_of(folder.url))
         self.is_out_of_step = reply.code < 500
         self._check(reply, b"CWD", path)
         while not await self._transfer(self._commands[0], folder) and self._commands[1:]:
             del self._commands[0]
-        # The first folder decides. If ProFTPD refuses MLSD for a later one, LIST would show that as empty.
+        # The command that has worked for the first folder is used for all.
+        # If ProFTPD refuses MLSD for a later one, LIST would show that as empty.
         del self._commands[1:]
         async for child in in_turns(folder.children()):
             if child.is_unsure:
@@ -174,7 +184,7 @@ class _Client:
         self.is_out_of_step = False
 
     async def _follow(self, link: Child) -> Child | None:
-        """Return what a symbolic link leads to. A broken one is skipped."""
+        """Return the file or folder that a symbolic link leads to. A broken link is reported as skipped, and gives None."""
         path = self._path_of(link.url)
         if (await self._ask(b"CWD", path)).code < 300:
             return Child(link.name, f"{link.url}/", is_folder=True)
@@ -190,7 +200,10 @@ class _Client:
             folder.correct(file, file._replace(version=(await self._reply()).http_date))
 
     async def _transfer(self, command: bytes, folder: Folder) -> bool:
-        """Add the lines of a listing. Return False if it has none, or the server refuses and another command is left to try."""
+        """List the current folder with `command`, add its entries to `folder`, and return whether there were any lines.
+
+        Also return False if the server refuses the command and another one is left to try.
+        """
         self.is_out_of_step = True
         passive = await self._ask(b"PASV")
         if not (port := passive.port or (await self._ask(b"EPSV")).port):
@@ -207,15 +220,17 @@ class _Client:
             async for _turn in in_turns(iter(reader.at_eof, True)):
                 async with asyncio.timeout(self._walk.session.timeout):
                     line = (await reader.readline()).removesuffix(b"\n").removesuffix(b"\r")
-                check_count(line_count := line_count + 1)
+                line_count += 1
+                check_count(line_count)
                 self._walk.pages.count_received(len(line))
                 if line and (has_lines or not _TOTAL.fullmatch(line)):
                     has_lines = True
                     self._add_line(folder, line, parse_mlsd if command == b"MLSD" else parse_list)
         # Only the last reply tells whether the listing is whole. vsftpd confirms even a folder that it can't read.
-        reply = await self._final_reply() if reply.code < 200 else reply
+        if reply.code < 200:
+            reply = await self._final_reply()
         self._check(reply._replace(code=550) if b"failed to open directory" in reply.data else reply, command)
-        if b"truncated" in reply.data:  # Pure-FTPd, after 10,000 files
+        if b"truncated" in reply.data:  # Pure-FTPd ends a listing after 10,000 files.
             folder.skip_rest(_unreadable(reply.data.strip()).message)
         return has_lines
 

@@ -15,13 +15,13 @@ from ariacluster.domain.path_patterns import MAX_CHARS, escape, group_selector, 
 from ariacluster.domain.task_spec import GroupSpec, Selection
 
 DEFAULT_QUANTIZATIONS = ("Q4_K_M", "Q4_0", "gguf")
-"""The choices for the tag `latest`, as in llama.cpp. The last one matches any model."""
+"""The quantizations that the tag `latest` tries in this order, as in llama.cpp. The last one matches any model."""
 
 MAX_NAMED = 50
-"""Quantizations that an error names."""
+"""The most available quantizations that the error for an unknown tag lists."""
 
 MAX_TAGS = 50
-"""Quantizations of one group. Each is compared with all GGUF files of a commit."""
+"""The most quantizations that one group may select, because each is compared with all GGUF files of a commit."""
 
 _GGUF = re.compile(r"\.gguf(?:\.part\d+of\d+)?\Z", re.IGNORECASE)
 _SEPARATOR = re.compile(r"\W")
@@ -29,6 +29,7 @@ _QUANTIZATION = re.compile(r"(?<![a-z0-9])(?:UD-)?(?:[IT]?Q|B?F|(?:MX|NV)?FP)(?P
 
 
 def is_gguf(path: str) -> bool:
+    """Return whether a path is that of a GGUF file, or of a part of one."""
     return bool(_GGUF.search(path))
 
 
@@ -40,13 +41,13 @@ def tags_of(group: GroupSpec) -> list[str]:
 
 
 class Quantizations:
-    """The files that the tags of a group stand for in one commit. `paths`: its GGUF files."""
+    """The files that a group's quantization tags, such as `:Q4_K_M`, select among the GGUF files (`paths`) of one commit."""
 
     def __init__(self, group: GroupSpec, paths: list[str]) -> None:
         self._paths = set(paths)
         self._patterns: dict[str, list[str]] = {}
         self.missing: dict[str, InvalidInput] = {}
-        """The tags for which the commit has no model."""
+        """The error for each tag for which the commit has no model."""
         if len(tags := tags_of(group)) > MAX_TAGS:
             raise InvalidInput("group.many_patterns", chars=MAX_CHARS, field="include")
         for tag in tags:
@@ -56,7 +57,10 @@ class Quantizations:
                 self.missing[tag] = error
 
     def selector(self, group: GroupSpec) -> Callable[[str], bool]:
-        """Like `group_selector`. A GGUF file that the commit lacks is selected too, so that a sync reports it as gone."""
+        """Return a function that tells whether the group selects a path, by its patterns or by its quantization tags.
+
+        A GGUF file that the commit lacks is selected too, so that a sync reports it as gone.
+        """
         if not (tags := tags_of(group)):
             return group_selector(group)
         is_chosen = _selector(group, self._patterns)
@@ -79,9 +83,9 @@ def _selector(group: GroupSpec, patterns: dict[str, list[str]]) -> Callable[[str
 
 
 def patterns_for(tag: str, paths: list[str]) -> list[str]:
-    """Return the patterns for all parts of one model, and for its projector if it has one.
+    """Return the path patterns for all parts of one model, and for its multimodal projector (`mmproj`) if it has one.
 
-    `tag`: a quantization, a file name or `latest`. `paths`: the repository's GGUF files. Raises `InvalidInput`.
+    `tag` is a quantization, a file name or `latest`, and `paths` are the repository's GGUF files. Raises `InvalidInput`.
     """
     projectors = [path for path in paths if "mmproj" in PurePosixPath(path).name.lower()]
     models = set(paths).difference(projectors)
@@ -98,7 +102,8 @@ def patterns_for(tag: str, paths: list[str]) -> list[str]:
 
 
 def _find_model(tag: str, models: set[str]) -> str:
-    for wanted in DEFAULT_QUANTIZATIONS if tag.lower() == "latest" else [tag]:
+    choices = DEFAULT_QUANTIZATIONS if tag.lower() == "latest" else (tag,)
+    for wanted in choices:
         if found := [path for path in models if _has_tag(path, wanted)]:
             # The shortest name is the plain model: not `UD-Q4_K_M`, and not the same file in parts.
             return min(found, key=lambda path: (len(PurePosixPath(path).name), path))
@@ -107,7 +112,10 @@ def _find_model(tag: str, models: set[str]) -> str:
 
 
 def _has_tag(path: str, tag: str) -> bool:
-    """`Q4_K` is in `m-Q4_K.gguf` and `m_q4_k.gguf`, but neither in `m-IQ4_K.gguf` nor in `m-Q4_K_M.gguf`."""
+    """Return whether a path contains a quantization tag as a whole word.
+
+    `Q4_K` is in `m-Q4_K.gguf` and `m_q4_k.gguf`, but neither in `m-IQ4_K.gguf` nor in `m-Q4_K_M.gguf`.
+    """
     words, wanted = _SEPARATOR.sub("-", f"-{path}-".lower()), _SEPARATOR.sub("-", tag.lower())
     return f"-{wanted}-" in words or f"_{wanted}-" in words
 

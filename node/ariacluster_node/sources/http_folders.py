@@ -1,4 +1,4 @@
-"""Links between the folders of a web server, as index pages and WebDAV have them."""
+"""Resolve, compare and build the links between the folders of a web server, for index pages and WebDAV."""
 
 import re
 import unicodedata
@@ -13,7 +13,8 @@ from ariacluster_node.sources.walk import Walk
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>\\^`{|}]|%(?![0-9A-Fa-f]{2})")
 
 _SESSION = re.compile(r";\w{0,9}sess(?:ion)?_?id=[^/;]*+", re.IGNORECASE)
-"""Java servers append the id of a session to a path. Any other semicolon may be part of a name."""
+"""Matches the session id that Java servers append to a path, as in `;jsessionid=…`. Any other semicolon may be part of a
+name."""
 
 
 def resolve_path(base: str, path: str) -> str:
@@ -36,6 +37,7 @@ def resolve_path(base: str, path: str) -> str:
 
 
 def without_session(path: str) -> str:
+    """Return a path without the session id that a Java server has appended to it."""
     return _SESSION.sub("", path)
 
 
@@ -45,6 +47,7 @@ def names_in(path: str) -> list[str]:
 
 
 def decode(text: str) -> str:
+    """Decode the percent-encoding of a name. Bytes that are not UTF-8 are kept as surrogates."""
     try:
         return unquote(text, errors="surrogatepass")  # Python's server sends bytes that are not UTF-8 in this way
     except UnicodeDecodeError:
@@ -52,9 +55,10 @@ def decode(text: str) -> str:
 
 
 def names_below(folder: Sequence[str], names: list[str], *, exactly: bool = False) -> list[str] | None:
-    """Return the names that lead from a folder to a place; None if that is outside.
+    """Return the rest of the path `names` below `folder`: empty for the folder itself, and None if the path is outside.
 
-    Windows and macOS find a folder in any spelling, and their servers link to it in its own. `exactly` doesn't accept that.
+    Case and Unicode form are ignored unless `exactly` is set, because servers on Windows and macOS accept a folder in any
+    spelling, but link to it in their own.
     """
     start = names[: len(folder)]
     is_inside = start == folder or (not exactly and list(map(_fold, start)) == list(map(_fold, folder)))
@@ -66,12 +70,16 @@ def _fold(name: str) -> str:
 
 
 def origin_of(walk: Walk, url: str) -> str:
-    """Return the start of links to the server of `url`, with the folder's login if that is for this server."""
+    """Return `scheme://host:port` of `url`, with the login from the group's link if that login is meant for this server."""
     login = split(walk.link).login if is_trusted(url, [walk.link]) else None
-    return f"{split(url).scheme}://{f'{login}@' if login else ''}{name_of_server(url)}"
+    user_info = f"{login}@" if login else ""
+    return f"{split(url).scheme}://{user_info}{name_of_server(url)}"
 
 
 def link_to(origin: str, path: str, query: str = "") -> str:
-    """Return a link as the server has written it. Only what can't be sent is encoded, and bytes need not be UTF-8."""
+    """Join the parts of a link as the server has written them.
+
+    Only what can't be sent is encoded, and bytes need not be UTF-8.
+    """
     target = f"{path}?{query}" if query else path
     return origin + _UNSAFE.sub(lambda found: quote(found[0], safe="", errors="surrogateescape"), target)

@@ -24,10 +24,11 @@ from ariacluster_node.system.concurrency import in_turns
 T = TypeVar("T")
 
 JSON_WEIGHT = 3
-"""A page is decoded in one step, which takes about three times its bytes. A mirror may still send 100,000 files at once."""
+"""The bytes of memory that decoding a page of JSON takes for each of its bytes. A page is decoded in one step, and a mirror may
+send 100,000 files at once."""
 
 _EXTENSION = re.compile(r"(?<=[^.])(?:-\d{5}-of-\d{5,6}\.(?:gguf|safetensors|bin)|\.gguf\.part\d+of\d+|\.[^.]+)\Z")
-"""The end of a file's name that the name of its folder lacks."""
+"""Matches the extension and shard number of a file name. They are dropped to name the folder for a link to a single file."""
 
 _SHARD = re.compile(r"(?:\.safetensors)?-\d{5}-of-\d{5,6}\.(safetensors|bin)\Z")
 
@@ -38,18 +39,20 @@ class _Revision(msgspec.Struct):
 
 
 class _LargeFile(msgspec.Struct, gc=False):
-    """The content of a file in Git LFS. `oid`: its SHA-256."""
+    """The content of a file that is stored in Git LFS."""
 
     oid: str = ""
+    """The SHA-256 of the content."""
     size: int | None = None
 
 
 class _Item(msgspec.Struct, gc=False):
-    """`oid`: its id in Git, which for a large file covers only the pointer to it."""
+    """A file or folder in the hub's listing of a repository."""
 
     type: Literal["file", "directory"]
     path: str
     oid: str = ""
+    """The Git object id. For a file in Git LFS, it covers only the pointer to the content."""
     size: int | None = None
     lfs: _LargeFile | None = None
 
@@ -73,10 +76,10 @@ async def list_hugging_face(walk: Walk) -> Listing:
     if folder.path and not walk.file_count:
         await _add_file(walk, folder)
         name = name.with_name(_EXTENSION.sub("", name.name))
-    # The mirror lists a gated repository in any case, because the cluster may have its files.
+    # For the cluster's own hub mirror, a gated repository is listed even without access, because a node may have its files.
     if revision.gated and not (walk.spec.group and walk.spec.group.is_mirrored):
         await _check_access(walk)
-    # Names such as `onnx` or `data` alone would be the same for many repositories.
+    # A subfolder is named after its repository too, because `onnx` or `data` alone would be the same for many.
     listing = await walk.listing(SOURCE, "-".join(name.parts), revision.sha)
     return listing if folder.path or len(tree) > PAGE_ENTRIES else replace(listing, tree=tree)
 
@@ -112,7 +115,10 @@ async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[
 
 
 async def _add_file(walk: Walk, file: HubFolder) -> None:
-    """Add a file with all its parts and their index: no program can load one part of a model."""
+    """Add the file that the link names.
+
+    If it is one shard of a model, add all shards and their index, as loading needs them.
+    """
     index_path, index = _SHARD.sub(r".\1.index.json", file.path), None
     parent = file._replace(path=file.path.rpartition("/")[0])
     async for item in _files_in(walk, parent, "recursive=false"):
@@ -127,7 +133,10 @@ async def _add_file(walk: Walk, file: HubFolder) -> None:
 
 
 async def _check_access(walk: Walk) -> None:
-    """Raise one `GatewayError` now instead of one for each file: anybody may list a gated repository and read its README."""
+    """Raise `GatewayError` if the token has no access to a gated repository, instead of letting each file fail later.
+
+    This asks for the largest file, because anybody may list a gated repository and read its README.
+    """
     largest: Entry | None = None
     async for _, entry in in_turns(walk.entries):
         if largest is None or (entry.size or 0) > (largest.size or 0):
@@ -136,7 +145,8 @@ async def _check_access(walk: Walk) -> None:
         try:
             await walk.pages.fetch(largest.url, method="HEAD")
         except GatewayError as error:
-            # A signed link may be only for GET, but a renamed repository redirects, too.
+            # A refusal after a redirect may only mean that a signed link is not valid for HEAD. It counts if the hub says
+            # "gated", because a renamed repository redirects, too.
             is_from_hub = not error.is_redirected or details_of(error.message).get("error") == "failure.hub_gated"
             if error.status in (401, 403) and is_from_hub:
                 raise
@@ -144,8 +154,9 @@ async def _check_access(walk: Walk) -> None:
 
 def _entry(folder: HubFolder, item: _Item) -> Entry:
     prefix = folder.path and f"{folder.path}/"
-    if problem := problem_of(clean_path(item.path)) if item.path.startswith(prefix) else "listing.outside":
-        # Git has no such paths, so the rest can't be trusted either.
+    problem = problem_of(clean_path(item.path)) if item.path.startswith(prefix) else "listing.outside"
+    if problem:
+        # Git has no such paths, so the rest of this listing can't be trusted either.
         raise ListingFailed(problem)
     # Gated repositories may show asterisks in place of a hash.
     blob = item.oid if re.fullmatch(r"[0-9a-f]{40}", item.oid) else ""

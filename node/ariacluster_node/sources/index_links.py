@@ -17,15 +17,16 @@ from ariacluster_node.sources.folder_tree import Child
 from ariacluster_node.sources.http_folders import decode, link_to, names_below, names_in, resolve_path, without_session
 
 PAGING = re.compile(r"(?<=[?&])(?:(?:page|pg|offset|start|limit)=\d++|(?:cursor|marker)=[^&]*+)(?:&|$)", re.IGNORECASE)
-"""A field of a query that selects a part of a listing."""
+"""Matches a query field that selects one page of a long listing, such as `page=2`."""
 
 MAX_FIELDS = 50
 
 _FOLDER_FIELDS = ("dir", "directory", "folder", "subdir", "cd")
-"""Scripts get the path of a folder in such a field."""
+"""The names of the query fields in which scripts take the path of a folder, as in `index.php?dir=a/b`."""
 
 _PATH_FIELDS = (*_FOLDER_FIELDS, "path", "d", "p")
-"""Scripts get a path in such a field. In `path`, `d` and `p`, it may be that of a folder or of a file."""
+"""The names of the query fields in which scripts take a path. In `path`, `d` and `p`, it may be that of a folder or of a
+file."""
 
 _FILE_FIELDS = ("file", "filename", "download", "dl", "get", "f")
 
@@ -44,24 +45,30 @@ _DOWNLOAD = re.compile(r"(?:download|dl|raw)(?:=(?:1|true|yes)?)?|\w++=(?:downlo
 _COMMAND = re.compile(
     r"(?i:del|delete|remove|rm|trash|purge|unlink|rename|move|copy|edit|chmod|(?:log|sign)[ _-]?out(?: \S++)?)(?![a-z])"
 )
-"""File managers have such links beside each file. A request could change something."""
+"""Matches words such as `delete` or `logout`. File managers have such links beside each file, and requesting one could change
+something."""
 
 _PLAIN = re.compile(r"(?!index\.)(\w(?:[\w.+~-]|%[0-9A-Fa-f]{2})*+)(/?)", re.ASCII)
-"""Fast path: most links are only the name of a child."""
+"""Matches a link that is only the name of a child, as most are. Such a link needs none of the slower checks."""
 
 _RANK_PENALTY = 100_000
-"""Added to the rank of a link that is of a worse kind. It outweighs the rest of the rank, which counts a link's length."""
+"""The amount that is added to the rank of a link of a worse kind, such as one that only shows a file. The lowest rank wins, and
+this outweighs the rest of the rank, which counts a link's length."""
 
 
 class Found(NamedTuple):
-    """A file or folder, or a link that may be one. `rank` and `from_top`: see `Folder.add`."""
+    """A link to a file or folder inside the group's folder, or a link that may be one."""
 
     child: Child
     rank: int
+    """Of several links to the same child, the one with the lowest rank is used."""
     from_top: bool
+    """Whether the child's name is relative to the group's folder, instead of the page's own folder."""
 
 
 class FurtherPage(NamedTuple):
+    """A link to another page of the same folder's listing, such as `?page=2`."""
+
     url: str
 
 
@@ -69,11 +76,11 @@ class Elsewhere(NamedTuple):
     """A file or folder that is not in the folder of the group."""
 
     name: str
-    """That of a folder ends with a slash."""
+    """The last name in the link's path, with a trailing slash if it may be a folder."""
 
 
 class Command(NamedTuple):
-    """A link that must not be requested."""
+    """A link that must not be requested, because its `word`, such as `delete`, shows that it could change something."""
 
     word: str
 
@@ -83,21 +90,25 @@ class Navigation:
 
 
 Target = Found | FurtherPage | Elsewhere | Command | Navigation | None
-"""None stands for a link that leads to no server, such as `mailto:`."""
+"""The meaning of a link on an index page. None stands for a link that leads to no server, such as `mailto:`."""
 
 
 class Place(NamedTuple):
-    """Where a link leads on its server."""
+    """The file or folder on a server that a link stands for, judged by its path and its query."""
 
     names: list[str]
+    """The names from the server's root down: `["files", "a", "b"]` for `/files/index.php?dir=a/b`."""
     is_folder: bool | None
-    """None if the link doesn't tell."""
+    """Whether the link stands for a folder; None if it doesn't tell."""
     fields: list[str]
     """The fields of the query that are not understood, as they are written."""
 
 
 def place_of(path: str, query: str, *, is_page: bool = False) -> Place:
-    """Return the place of a link with an absolute path. `is_page`: the path is known to be that of an index page."""
+    """Return the file or folder that a link with this absolute path and query stands for.
+
+    `is_page` says that the path is known to be that of an index page.
+    """
     names = names_in(path)
     has_slash = without_session(path).endswith("/")
     last = "" if has_slash or not names else names[-1]
@@ -108,7 +119,7 @@ def place_of(path: str, query: str, *, is_page: bool = False) -> Place:
         return Place(names, False, [field for field in fields if field not in (f"download={last}", f"dl={last}")])
     folder = names[:-1] if is_script or last == DEFAULT_NAME else names
     inner = _take(fields, _PATH_FIELDS)
-    # In `download=1` and `file=7`, the value is a switch or an id.
+    # Fields such as `download=1` and `file=7` don't name a file: their value is a switch or an id.
     named = [field for field in fields if not (_is_switch(field) or _ARCHIVE.fullmatch(field))]
     if file := _take(named, _FILE_FIELDS):
         fields.remove(file)
@@ -151,22 +162,23 @@ def _names_in(value: str) -> list[str]:
 
 
 def place_of_page(url: str) -> Place:
+    """Return the folder that the URL of an index page stands for."""
     link = split(url)
     return place_of(link.path or "/", link.query, is_page=True)
 
 
 def says_folder(url: str) -> bool:
-    """Return whether the query of a link calls its place a folder."""
+    """Return whether a link's query has a field that only folders have, such as `dir=`."""
     return bool(_take(_split(split(url).query), _FOLDER_FIELDS))
 
 
 def selectors_of(url: str) -> set[str]:
-    """Return the names of the fields that have a value and are not understood."""
+    """Return the names of a link's query fields that have a value and an unknown meaning, such as `id` in `?id=5`."""
     return {_name_of(field) for field in place_of_page(url).fields if _value_of(field)}
 
 
 def values_in(child: Child) -> list[str]:
-    """Return the values in the `variant` of a child that are no secrets."""
+    """Return the values of the unknown query fields in a child's link (`Child.variant`), except those that are secrets."""
     return [_value_of(field) for field in _split(child.variant) if _is_public(field)]
 
 
@@ -174,11 +186,25 @@ def _is_public(field: str) -> bool:
     return redact_url(f"?{field}") == f"?{field}"
 
 
-class PageLinks:
-    """The links on the page `url`, which lists the folder at the place `folder`. Links may repeat the fields of that place.
+class _Located(NamedTuple):
+    """The position of a link's target within the group's folder."""
 
-    `top`: the names of the group's folder; None if that is on another server. `origin`: see `origin_of`.
-    `is_generated`: the web server has made the page, so `index.php` is a file, and not the script behind the page.
+    names: list[str]
+    """The names that lead to the target, from the page's own folder unless `from_top` is set."""
+    from_top: bool
+    """Whether `names` begin at the group's folder."""
+
+
+class PageLinks:
+    """Interprets the links on one index page.
+
+    Args:
+        url: The page's URL.
+        origin: The scheme, login and host with which the links to this server begin.
+        folder: The folder that the page lists. Links may repeat the query fields of that place.
+        top: The names in the path of the group's folder; None if that is on another server.
+        is_generated: Whether the web server itself has made the page. If so, `index.php` is a file, and not the script behind
+            the page.
     """
 
     def __init__(self, url: str, origin: str, folder: Place, top: list[str] | None, *, is_generated: bool) -> None:
@@ -194,7 +220,7 @@ class PageLinks:
         """The address to which a `_PLAIN` link is appended; empty if such links need all checks on this page."""
 
     def set_base(self, href: str) -> None:
-        """Apply `<base href>`."""
+        """Resolve the following relative links against `href`, as the tag `<base href>` demands."""
         link = split(href)
         self._base = self._absolute(link)
         self._base_server = self.server_of(href)
@@ -212,18 +238,20 @@ class PageLinks:
         return link._replace(path=path)
 
     def url_of(self, href: str) -> str:
-        """Return the address of a link to this server."""
+        """Return the absolute URL of a link that leads to this page's server."""
         link = self._absolute(split(href))
         return link_to(self._origin, link.path, link.query)
 
     def is_other_folder(self, href: str) -> bool:
+        """Return whether a link clearly leads to a folder that is neither this page's folder nor inside it."""
         link = self._absolute(split(href))
         return link.path.endswith("/") and not link.query and names_below(self._folder, names_in(link.path)) is None
 
     def target_of(self, href: str, text: str, size: int | None) -> Target:
+        """Return the meaning of the link `href`, which has this visible `text`. `size` is the file size that the page gives."""
         if self._plain_start and (plain := _PLAIN.fullmatch(href)):
             child = Child(decode(plain[1]), self._plain_start + href, bool(plain[2]), size)
-            return Found(child, _RANK_PENALTY + (size is None), from_top=False)
+            return Found(child, _RANK_PENALTY + (1 if size is None else 0), from_top=False)
         if not href or href.startswith("#") or not (server := self.server_of(href)):
             return None
         link = self._absolute(split(href))
@@ -234,26 +262,36 @@ class PageLinks:
         place = place_of(link.path, link.query, is_page=is_this_page or may_be_script)
         located = self._locate(place.names) if server == self._server else None
         if located is None:
-            if server == self._server and names_below(place.names, self._folder) is not None:
-                return Navigation()
-            name = place.names[-1] if place.names else ""
-            return Elsewhere(name if place.is_folder is False else f"{name}/")
+            return self._outside_target(place, server)
         fields = [field for field in place.fields if field not in self._own_fields]
         if word := _command_in(link, fields, text):
             return Command(word)
+        if may_be_script and not link.query:  # `sub/index.php` may be the page of a folder, or a file with this name.
+            return self._unknown(link, located.names, [], located.from_top, is_listing=True)
+        return self._inside_target(link, located, place.is_folder, fields, text, size)
+
+    def _outside_target(self, place: Place, server: str) -> Navigation | Elsewhere:
+        """Return the target of a link that leaves the group's folder: a folder above this one, or anything else."""
+        if server == self._server and names_below(place.names, self._folder) is not None:
+            return Navigation()
+        name = place.names[-1] if place.names else ""
+        return Elsewhere(name if place.is_folder is False else f"{name}/")
+
+    def _inside_target(
+        self, link: Url, located: _Located, is_folder: bool | None, fields: list[str], text: str, size: int | None
+    ) -> Found | FurtherPage | Navigation:
+        """Return the file or folder that a link within the group's folder stands for. `is_folder` is None if unknown."""
         names, from_top = located
-        if may_be_script and not link.query:  # It may as well be a file that has this name.
-            return self._unknown(link, names, [], from_top, is_listing=True)
-        if names[1:] and names[-1] == DEFAULT_NAME and not fields:
+        is_page_of_subfolder = len(names) > 1 and names[-1] == DEFAULT_NAME and not fields
+        if is_page_of_subfolder:
             return self._folder_at(link, names[:-1], True, [], from_top)
-        if place.is_folder is False and names[-2:-1] == [text] and _DOWNLOAD.fullmatch(names[-1]):
-            # The link `a.bin/download` with the text "a.bin" is better than any other one to that file.
+        if is_folder is False and names[-2:-1] == [text] and _DOWNLOAD.fullmatch(names[-1]):
+            # The link `a.bin/download` with the text "a.bin" is better than any other link to that file.
             return self._file_at(link, names[:-1], fields, from_top, size)._replace(rank=0)
-        if place.is_folder is False and names:
+        is_file = bool(names) and (is_binary(names[-1]) if is_folder is None else not is_folder)
+        if is_file:
             return self._file_at(link, names, fields, from_top, size)
-        if place.is_folder is None and names and is_binary(names[-1]):
-            return self._file_at(link, names, fields, from_top, size)
-        return self._folder_at(link, names, place.is_folder, fields, from_top)
+        return self._folder_at(link, names, is_folder, fields, from_top)
 
     def _file_at(self, link: Url, names: list[str], fields: list[str], from_top: bool, size: int | None) -> Found:
         selecting = [field for field in fields if not _DOWNLOAD.fullmatch(field)]
@@ -266,7 +304,12 @@ class PageLinks:
             child = child._replace(is_unsure=True, is_nameless=True)
         # Prefer the link that downloads a file to one that shows it, and otherwise the plainest one.
         downloads_file = any(_DOWNLOAD.fullmatch(field) for field in _split(link.query))
-        return Found(child, 2 * len(link.query) + (size is None) + (0 if downloads_file else _RANK_PENALTY), from_top)
+        rank = 2 * len(link.query)
+        if size is None:
+            rank += 1
+        if not downloads_file:
+            rank += _RANK_PENALTY
+        return Found(child, rank, from_top)
 
     def _folder_at(
         self, link: Url, names: list[str], is_folder: bool | None, fields: list[str], from_top: bool
@@ -282,13 +325,14 @@ class PageLinks:
             url = link_to(self._origin, link.path, PAGING.sub("", f"?{link.query}")[1:].rstrip("&"))
             child = Child("/".join(names), url, bool(is_folder), is_unsure=is_folder is None)
             is_archive = any(map(_ARCHIVE.fullmatch, fields))
-            return Found(child, 2 * len(link.query) + _RANK_PENALTY * (1 + is_archive), from_top)
+            penalty = 2 * _RANK_PENALTY if is_archive else _RANK_PENALTY
+            return Found(child, 2 * len(link.query) + penalty, from_top)
         if not is_above and PAGING.search(f"?{link.query}"):
             return FurtherPage(link_to(self._origin, link.path, link.query))
         return Navigation()
 
     def _unknown(self, link: Url, folder: list[str], fields: list[str], from_top: bool, *, is_listing: bool) -> Found:
-        """Return a link such as `get.php?id=5`, of which only the server can tell whether it is a file or a page."""
+        """Return the entry for a link such as `get.php?id=5`, where only the server can tell whether it is a file or a page."""
         public = "&".join(filter(_is_public, fields))
         name = decode(without_session(link.path).rpartition("/")[2]) + (f"?{public}" if public else "")
         child = Child(
@@ -301,18 +345,21 @@ class PageLinks:
         )
         return Found(child, 0, from_top)
 
-    def _locate(self, names: list[str]) -> tuple[list[str], bool] | None:
-        """Return the names that lead to a place, and whether they begin at the top instead of this folder."""
+    def _locate(self, names: list[str]) -> _Located | None:
+        """Return where a path lies below this page's folder, or else below the group's folder; None if it is outside both."""
         for exactly in (True, False):
             if (below := names_below(self._folder, names, exactly=exactly)) is not None:
-                return below, False
+                return _Located(below, from_top=False)
             if self._top is not None and (below := names_below(self._top, names, exactly=exactly)) is not None:
-                return below, True
+                return _Located(below, from_top=True)
         return None
 
 
 def _command_in(link: Url, fields: list[str], text: str) -> str:
-    """Return the word that makes a link look like a command. The names of its place never do: a folder may be called `Edit`."""
+    """Return the word, such as `delete`, that makes a link look like a command; else empty.
+
+    The names of folders and files never count, because a folder may be called `Edit`.
+    """
     fields = [field for field in fields if not _ARCHIVE.fullmatch(field)]
     words = [field.partition("=")[0] for field in fields]
     words += [value for value in map(_value_of, fields) if not (extension_of(value) or " " in value)]

@@ -1,4 +1,4 @@
-"""The result of listing a folder."""
+"""The interface for listing a folder or model, and the result of a listing."""
 
 from typing import Protocol
 
@@ -11,28 +11,39 @@ from ariacluster_node.sources.namesakes import Namesakes
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a folder. `source` and `revision`: see `GroupSpec`."""
+    """The files that were found behind the link of a folder or model."""
 
     source: str
+    """The kind of server, as in `GroupSpec.source`: `index`, `s3`, `ftp`, `huggingface` and so on."""
     name: str
     """A valid name for the folder."""
     entries: EntryTable
     """The selected files, and the skipped entries. Their links have the login of the folder's link."""
     file_count: int
-    """All files that were seen, also those that the patterns leave out."""
+    """The number of all files that were seen, including those that the group's patterns leave out."""
     revision: str = ""
+    """The commit that was listed, for a model; else empty."""
     namesakes: Namesakes | None = None
+    """The files whose paths may have to be restored from the previous listing; None if there are no such files."""
     tree: list[Entry] = []
-    """The entries for `GroupSpec.tree`."""
+    """All files of a small Hugging Face repository, selected or not, for `GroupSpec.tree`; else empty."""
 
 
 class Lister(Protocol):
-    async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
-        """List the folder of a group, whose secrets are decrypted. Its `source` is empty if it is not known yet. Folders that
-        its `exclude` names are not entered. `local_servers`: see `Job`.
+    """Lists folders and models at their servers.
 
-        Raises `ListingFailed`; with `detect`, `NotAFolder` unless the first response clearly is a listing.
+    The argument `local_servers` names the servers on this machine (`host:port`) that the task may use.
+    """
+
+    async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
+        """List the folder of a group, except the subfolders that its `exclude` patterns name.
+
+        The secrets in `spec` must be decrypted. If its `source` is empty, the kind of server is found out first. Raises
+        `ListingFailed`. With `detect`, raises `NotAFolder` unless the first response clearly is a listing.
         """
 
     async def read_page(self, spec: TaskSpec, method: str, *, local_servers: tuple[str, ...] = ()) -> bytes:
-        """Request the link of `spec` once like a page of a listing, and return the body. Raises `ListingFailed`."""
+        """Request the link of `spec` with the retries and limits of a listing's page, and return the body.
+
+        Raises `ListingFailed`.
+        """

@@ -18,8 +18,9 @@ from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.sources.ftp import list_ftp
 from ariacluster_node.sources.hugging_face import list_hugging_face
-from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
-from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.index_fetching import ACCEPT, fetch_index, is_index
+from ariacluster_node.sources.index_pages import list_index
+from ariacluster_node.sources.interface import Lister, Listing
 from ariacluster_node.sources.page_budget import PageBudget
 from ariacluster_node.sources.page_requests import PageRequests
 from ariacluster_node.sources.s3 import find_bucket, list_s3
@@ -30,7 +31,8 @@ from ariacluster_node.system.clock import Clock
 Source = Callable[[Walk], Awaitable[Listing]]
 
 DETECT_TIMEOUT_S = 10.0
-"""The user may just want a file, and waits for this before it is added."""
+"""The time for finding out whether a link is a folder. It is short, because the user may just want a file, which is added only
+afterwards."""
 
 
 async def _list_sftp(walk: Walk) -> Listing:
@@ -47,13 +49,13 @@ _SOURCES: dict[str, Source] = {
     "webdav": list_webdav,
     "nextcloud": list_share,
 }
-"""By `GroupSpec.source`, or else the scheme of the link."""
+"""The function that lists each kind of source, by `GroupSpec.source` or else by the scheme of the link."""
 
 _FOLDER_TYPES = HTML | {"application/json", "application/xml", "text/xml", "httpd/unix-directory"}
 
 
-class SourceLister:
-    """Implement `Lister`."""
+class SourceLister(Lister):
+    """The `Lister` for all kinds of sources: index pages, WebDAV, Nextcloud, S3, FTP, SFTP and Hugging Face."""
 
     def __init__(self, network: OriginNetwork, clock: Clock) -> None:
         self._network = network
@@ -70,7 +72,8 @@ class SourceLister:
             raise NotAFolder("listing.no_folder")
         try:
             with closing(walk.pages), ExitStack() as on_error:
-                on_error.callback(lambda: walk.entries.close())  # the traceback would keep the table on the disk
+                # An error's traceback would keep the table on the disk.
+                on_error.callback(lambda: walk.entries.close())
                 async with asyncio.timeout(LISTING_TIMEOUT_S):
                     source = source or await (_detect(walk) if detect else _recognize(walk))
                     listing = await source(walk)
@@ -94,7 +97,7 @@ class SourceLister:
 
 
 async def _recognize(walk: Walk) -> Source:
-    """Return the source of a link that is meant as a folder. As a last resort, any page with links will do."""
+    """Return the function that lists a link which the user means as a folder. As a last resort, any page with links will do."""
     # WebDAV comes first: such servers often have index pages, too, but those lack sizes and hidden files.
     if source := await _as_share(walk) or await _as_webdav(walk):
         return source
@@ -116,7 +119,10 @@ async def _recognize(walk: Walk) -> Source:
 
 
 async def _detect(walk: Walk) -> Source:
-    """Return the source of a link that clearly is a folder. The link of a file gets no GET, because it may work only once."""
+    """Return the function that lists a link if it clearly is a folder, or raise `NotAFolder`.
+
+    A link that seems to be a file gets no GET, because it may work only once.
+    """
     with suppress(GatewayError, TimeoutError):
         async with asyncio.timeout(DETECT_TIMEOUT_S):
             if source := await _as_clear_folder(walk):
@@ -128,7 +134,7 @@ async def _as_clear_folder(walk: Walk) -> Source | None:
     if source := await _as_share(walk):
         return source
     if share_address(walk) and not split(walk.link).path.endswith("/"):
-        return None  # Other sites have such links, too, and they may work only once.
+        return None  # Links that only look like a Nextcloud share may work just once.
     try:
         response = await walk.session.get(walk.link, ACCEPT, method="HEAD")
     except GatewayError as error:
@@ -149,7 +155,7 @@ async def _as_clear_folder(walk: Walk) -> Source | None:
 
 
 def _may_be_prefix(error: GatewayError) -> bool:
-    """To S3, the link of a prefix names an object that doesn't exist."""
+    """Return whether this error may come from an S3 prefix, whose link names an object that doesn't exist."""
     return error.status in (400, 403, 404)
 
 
@@ -157,7 +163,7 @@ async def _as_webdav(walk: Walk) -> Source | None:
     try:
         page = await fetch_properties(walk, walk.link)
     except GatewayError as error:
-        # The status alone doesn't tell, because a proxy may give it for any method that it doesn't know.
+        # A "busy" status alone doesn't prove WebDAV, because a proxy may give it for any method that it doesn't know.
         if error.kind is FailureKind.THROTTLED and await _announces_webdav(walk):
             raise
         return None

@@ -15,12 +15,15 @@ from ariacluster_node.sources.entry_table import EntryTable, TemporaryDatabase
 
 
 class Namesakes:
-    """The files in `entries` whose link doesn't follow from their path."""
+    """The files of a listing whose link doesn't follow from their path, and that may therefore get each other's names.
+
+    These are the files in `entries` that were renamed, or whose link has a query.
+    """
 
     def __init__(self, entries: EntryTable) -> None:
         self._entries = entries
         self._database: TemporaryDatabase | None = None
-        """Most listings have no such files."""
+        """The links and paths of these files. It is created for the first one, because most listings have none."""
 
     @property
     def has_files(self) -> bool:
@@ -28,7 +31,7 @@ class Namesakes:
         return self._database is not None
 
     def note(self, entry: Entry) -> None:
-        """Remember the path that a file wants, before it gets a number."""
+        """Remember a file's link and its own path, before a number may be added to that path. Ordinary files are ignored."""
         if not (entry.is_renamed or "?" in entry.url):
             return
         if self._database is None:
@@ -44,7 +47,10 @@ class Namesakes:
             self._database.run("UPDATE files SET path = ? WHERE link = ?", entry.path, _link_of(entry))
 
     def restore(self, old: Entry) -> None:
-        """Give the file that has the link of an entry of the previous listing that entry's path."""
+        """Give a file the path that it had in the previous listing, where its entry was `old`.
+
+        The file is recognized by its link. If another file has that path now, the two swap their paths.
+        """
         if not (found := self._find(old)):
             return
         wanted, path = found
@@ -54,15 +60,15 @@ class Namesakes:
         self._entries.remove(path)
         if other := self._entries.find(old.path):
             self._entries.remove(old.path)
-            self._add(replace(other[1], path=path, is_renamed=True))
-        self._add(replace(moved[1], path=old.path, is_renamed=old.is_renamed))
+            self._add(replace(other.entry, path=path, is_renamed=True))
+        self._add(replace(moved.entry, path=old.path, is_renamed=old.is_renamed))
 
     def _add(self, entry: Entry) -> None:
         self._entries.add(entry)
         self.note_move(entry)
 
     def _find(self, old: Entry) -> tuple[str, str] | None:
-        """Return the wanted and the current path of the file with the same link. Its keys may have changed."""
+        """Return the unnumbered and the current path of the file that has the link of `old`, apart from changed secrets."""
         assert self._database is not None
         run, link = self._database.run, _link_of(old)
         rows = run("SELECT link, wanted, path FROM files WHERE link = ?", link).fetchall()
@@ -71,7 +77,7 @@ class Namesakes:
             rows = run(query, redact_url(link)).fetchall()
         if len(rows) != 1:
             return None
-        # No other entry may claim it by a link that is only similar.
+        # The file is taken now, so no other entry may claim it by a link that differs only in its secrets.
         run("UPDATE files SET public_link = NULL WHERE link = ?", rows[0][0])
         return rows[0][1], rows[0][2]
 

@@ -1,8 +1,8 @@
 """Limit the memory of the pages that all listings of a node hold at a time.
 
-The size of a page is known only at its end, so requests that waited for room could each hold a part and wait for the others.
-Therefore only one request at a time may wait. Any other one drops its page, queues for that right, and starts over. A listing
-must close its page before it requests the next one.
+The size of a page is known only at its end, so requests that waited for room could each hold a part and wait for each other.
+Therefore only one request at a time may wait. Any other request that finds no room drops its page, queues for the right to
+wait, and starts over. A listing must close its page before it requests the next one.
 """
 
 import asyncio
@@ -10,18 +10,19 @@ import asyncio
 from ariacluster.domain.errors import ListingFailed
 
 BUDGET_BYTES = 96 * 1024 * 1024
-"""Counted after decompression. WebDAV takes up to 900 bytes for a file, and a folder may have 100,000."""
+"""The memory for the pages of all listings together, after decompression. WebDAV takes up to 900 bytes for a file, and a folder
+may have 100,000 files."""
 
 FREE_BYTES = 128 * 1024
-"""The start of a page is not counted, like the buffer of its connection. A slow, huge page then delays only large ones."""
+"""The first bytes of each page, which don't count toward the budget. So a slow, huge page delays only other large pages."""
 
 
 class NoRoom(Exception):
-    """Other pages use the budget. Start over as the owner of `PageBudget.right_to_wait`."""
+    """Other pages use up the memory budget. The request must acquire `PageBudget.right_to_wait` and start over."""
 
 
 class PageBudget:
-    """The bytes that are left for pages."""
+    """The memory that is left for the pages of all listings of a node."""
 
     def __init__(self) -> None:
         self.right_to_wait = asyncio.Lock()
@@ -29,7 +30,10 @@ class PageBudget:
         self._has_grown = asyncio.Event()
 
     async def take(self, size: int, *, may_wait: bool) -> None:
-        """Take bytes. `may_wait`: the caller owns `right_to_wait`. Raises `NoRoom` only if it doesn't."""
+        """Take `size` bytes from the budget.
+
+        A caller that holds `right_to_wait` passes `may_wait`, and waits for room. Any other caller gets `NoRoom` instead.
+        """
         if not may_wait and (size > self._left or self.right_to_wait.locked()):
             raise NoRoom
         while size > self._left:
@@ -38,6 +42,7 @@ class PageBudget:
         self._left -= size
 
     def give_back(self, size: int) -> None:
+        """Return `size` bytes to the budget, and wake the request that waits for room."""
         self._left += size
         self._has_grown.set()
 
@@ -58,5 +63,6 @@ class Share:
             self._taken += lacking
 
     def release(self) -> None:
+        """Give all of this page's bytes back to the budget."""
         self._budget.give_back(self._taken)
         self._taken = 0

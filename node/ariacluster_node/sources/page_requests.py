@@ -20,14 +20,16 @@ from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
 from ariacluster_node.state.retry import TIMEOUT
 
 CONNECTIONS = 6
-"""As in browsers. Python's `http.server` drops further ones that arrive at the same time."""
+"""The most requests that a listing makes at once, as in browsers. Python's `http.server` drops further connections that arrive
+at the same time."""
 
 MAX_TOTAL_BYTES = 1024 * MAX_ENTRIES
 
 RETRY_DELAYS_S = (0.25, 1.0, 3.0)
 
 RATE_LIMIT_DELAYS_S = {503: (1.0, 3.0, 8.0), 429: (1.0, 3.0, 8.0, 15.0, 35.0)}
-"""Further delays, by status, once the server has answered other requests. Many limits are for a minute."""
+"""The delays of further retries after `RETRY_DELAYS_S`, by HTTP status. They apply once the server has answered other requests,
+which suggests a rate limit. Many such limits last a minute."""
 
 MAX_WAIT_S = 300
 """The longest wait that a server may ask for. Hugging Face resets its limits after this time."""
@@ -36,16 +38,19 @@ MIN_GAP_S, MAX_GAP_S = 0.05, 1.5
 """The time between two requests to a server that has been busy. It doubles while the server refuses requests."""
 
 LIMIT_WINDOW_S = 1.0
-"""Servers count the requests of at least this time, so they go on refusing for that long after a listing has slowed down."""
+"""The time after slowing down during which further refusals don't slow a listing down again. Servers count the requests of at
+least this time, so they go on refusing for that long."""
 
 GAP_AFTER_SUCCESS = 0.9
-"""Each answer shortens that time by this factor, so about one request in seven tests the limit."""
+"""The factor by which each successful request shortens the gap between requests. About one request in seven then tests the
+server's limit."""
 
 FAILURES_TO_GIVE_UP = CONNECTIONS
-"""After so many pages in a row have failed with all their retries, the others get one try each."""
+"""After this many pages in a row have failed with all their retries, further pages get only one try each."""
 
 _UNPOOLED_BYTES = 33 * 1024 * 1024
-"""Large pages start with a buffer of this size, which costs nothing until it is written. glibc would keep smaller ones."""
+"""The size of the buffer with which a large page starts. It costs nothing until it is written, and glibc returns it to the
+system afterwards, which it would not do for a smaller buffer."""
 
 _NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
 
@@ -53,25 +58,25 @@ Wants = Callable[[Response], bool]
 
 
 class LimitReached(ListingFailed):
-    """The listing as a whole can't go on, so skipping a folder doesn't help."""
+    """A limit for the whole listing was reached, so the listing fails instead of skipping the current folder."""
 
 
 class Page:
-    """A whole response. Close it before you request another one."""
+    """A completely read response, whose body counts toward the memory budget. Close it before you request another page."""
 
     def __init__(self, response: Response, body: bytes, release: Callable[[], None]) -> None:
         self.url = response.url
-        """After redirects."""
+        """The URL that has answered, after redirects."""
         self.headers: Mapping[str, str] = response.headers
         self.size = response.extent.size
-        """According to the headers."""
+        """The size of the file in bytes according to the headers; None if they don't tell."""
         self.is_redirected = bool(response.redirects)
         self.body = body
         self._release = release
 
     @property
     def next_link(self) -> str:
-        """The next page according to the header `Link` (RFC 8288); empty if there is none."""
+        """The link to the next page in the header `Link` (RFC 8288); empty if there is none."""
         found = _NEXT.search(",".join(value for name, value in self.headers.items() if name.lower() == "link"))
         return found[1] if found else ""
 
@@ -84,7 +89,7 @@ class Page:
         return self
 
     def __exit__(self, _kind: object, _error: object, trace: TracebackType | None) -> None:
-        # An error lives until the garbage collector runs, and the variables in its traceback would keep the body.
+        # An error lives until the garbage collector runs, and the variables in its traceback would keep the body in memory.
         traceback.clear_frames(trace)
         self.close()
 
@@ -175,10 +180,10 @@ class PageRequests:
         wants: Wants | None = lambda _: True,
         weight: int = 1,
     ) -> Page:
-        """Request a page, and again if the server is busy or the connection breaks.
+        """Request a page, and repeat the request if the server is busy or the connection breaks.
 
-        The body stays empty unless `wants` accepts the response by its `head`. `weight`: the bytes of memory that the caller
-        needs for each byte of the body. Raises `GatewayError` and `ListingFailed`.
+        The body is read only if `wants` accepts the response by its headers and first bytes; otherwise it stays empty. `weight`
+        is the memory that the caller needs for each byte of the body. Raises `GatewayError` and `ListingFailed`.
         """
         retries = 0
         while True:
@@ -230,7 +235,7 @@ class PageRequests:
             return Page(response, body.getvalue(), release)
 
     def count_received(self, size: int) -> None:
-        """Raise `LimitReached` once the server has sent more bytes than the largest listing has."""
+        """Count received bytes. Raises `LimitReached` once the server has sent more than the largest listing has."""
         self._received_bytes += size
         if self._received_bytes > MAX_TOTAL_BYTES:
             raise LimitReached("listing.too_large")

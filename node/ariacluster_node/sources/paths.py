@@ -20,17 +20,17 @@ MAX_SHOWN_CHARS = 200
 _RAW_BYTE = re.compile("[\udc80-\udcff]")
 
 _PLAIN = re.compile(r"\w[\w .+-]{0,127}+(?:/\w[\w .+-]{0,127}+){0,15}+", re.ASCII)
-"""Fast path: most paths match this, and are clean and valid."""
+"""Matches a path that is clean and valid as it is. Most paths are, and so skip the slower checks."""
 
 
 def clean_path(path: str) -> str:
-    """Change only the names that no task can have. Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1.
+    """Return a server's path with only those names changed that no downloaded file may have.
 
-    Empty names, as in the S3 key `a//b`, are left out.
+    Bytes that are not UTF-8 (`surrogateescape`) are read as Latin-1. Empty names, as in the S3 key `a//b`, are left out.
     """
     if _PLAIN.fullmatch(path):
         return path
-    if len(path) > MAX_PATH_BYTES:  # It stays too long. Encoding all of a huge one would block the node.
+    if len(path) > MAX_PATH_BYTES:  # Cleaning a huge path would block the node, so return one that stays too long.
         return shown(path).ljust(MAX_PATH_BYTES + 1, "_")
     return "/".join(_clean_name(name) for name in path.split("/") if name not in ("", "."))
 
@@ -44,7 +44,7 @@ def _clean_name(name: str) -> str:
 
 
 def problem_of(path: str) -> str:
-    """Return a message if a cleaned path leaves the folder or is too long."""
+    """Return an error message if a cleaned path leaves the folder or is too long; else empty."""
     if _PLAIN.fullmatch(path):
         return ""
     if {"", ".", ".."}.intersection(path.split("/")):
@@ -57,7 +57,7 @@ def problem_of(path: str) -> str:
 
 
 def shown(path: str) -> str:
-    """Return a path for a message."""
+    """Return a path for use in a message: shortened, and with unprintable characters replaced."""
     return "".join(sign if is_printable(sign) else "_" for sign in path[:MAX_SHOWN_CHARS])
 
 

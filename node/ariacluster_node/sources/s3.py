@@ -21,19 +21,24 @@ _RESULT_FIELDS = ("Name", "IsTruncated", "NextContinuationToken")
 
 
 class Bucket(NamedTuple):
-    """`url` and `prefix` end in a slash, unless the latter is empty. `first`: the first page of the prefix."""
+    """An S3 bucket, and the prefix in it that a link stands for."""
 
     url: str
+    """The bucket's URL, with a trailing slash."""
     prefix: str
+    """The prefix with a trailing slash; empty for the whole bucket."""
     first: Page
+    """The first page of the prefix's listing."""
 
 
 async def find_bucket(walk: Walk) -> Bucket:
-    """Find out whether the host or the first folder of the link is the bucket. Raises `GatewayError` and `NotAFolder`."""
+    """Return the bucket of the link, which is either its host or its first folder. Raises `GatewayError` and `NotAFolder`."""
     link, errors = split(walk.link), []
     path = link.path.strip("/")
     name, _, rest = path.partition("/")
-    for root, folder in [("/", path), (f"/{name}/", rest)] if name else [("/", "")]:
+    # The bucket is either the host (virtual-hosted style) or the first name in the path (path style).
+    candidates = [("/", path), (f"/{name}/", rest)] if name else [("/", "")]
+    for root, folder in candidates:
         folder = unquote(folder, errors="surrogateescape") or "".join(fields(link.query, "prefix")).rstrip("/")
         url, prefix = origin_of(walk, walk.link) + root, folder and f"{folder}/"
         try:
@@ -45,7 +50,7 @@ async def find_bucket(walk: Walk) -> Bucket:
 
 
 async def _fetch(walk: Walk, url: str, prefix: str, position: dict[str, str]) -> Page:
-    # XML can't express every character of a key.
+    # The keys are requested URL-encoded, because XML can't express every character of a key.
     query = urlencode({**position, "prefix": prefix, "encoding-type": "url"}, quote_via=quote, errors="surrogateescape")
     return await walk.pages.fetch(f"{url}?{query}", wants=lambda response: has_root(response.head, _ROOT))
 
@@ -55,7 +60,7 @@ async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
     try:
         found = bucket or await find_bucket(walk)
     except GatewayError as error:
-        # many buckets with public objects can't be listed
+        # Many buckets with public objects can't be listed, so the link may be that of one object.
         if error.status == 403 and (single := await _as_object(walk)):
             return single
         raise
@@ -97,9 +102,9 @@ async def _add_page(walk: Walk, url: str, prefix: str, page: Page) -> tuple[dict
     """Add the objects on a page, and close it. Return the fields of the result, and its last key."""
     result, key = {}, ""
     with page:
-        is_encoded = b"EncodingType>url<" in page.body  # This field may follow the keys.
+        is_encoded = b"EncodingType>url<" in page.body  # This is needed first, but may follow the keys.
         async for element, texts in read_records(page.body, _ROOT):
-            if element == "CommonPrefixes":  # a cache has ignored the query, and the subfolders would be missing
+            if element == "CommonPrefixes":  # A cache has ignored the query, so the subfolders would be missing.
                 raise ListingFailed("listing.malformed")
             if element in _RESULT_FIELDS:
                 result[element] = texts[""].strip()
@@ -113,7 +118,7 @@ async def _add_page(walk: Walk, url: str, prefix: str, page: Page) -> tuple[dict
 def _add_object(walk: Walk, url: str, prefix: str, key: str, texts: dict[str, str]) -> None:
     if not key.startswith(prefix):
         walk.skip(f"../{key}", "listing.outside")
-    elif not key.endswith("/"):  # such a key stands for a folder
+    elif not key.endswith("/"):  # A key with a trailing slash stands for a folder.
         # The ETag is no checksum: that of an encrypted object only looks like its MD5.
         version = texts.get("ETag", "").strip('"') or texts.get("LastModified", "")
         link = url + quote(key, errors="surrogateescape")

@@ -28,18 +28,23 @@ from ariacluster_node.sources.walk import Walk
 from ariacluster_node.system.concurrency import race
 
 _HOST_KEYS = "ecdsa-sha2-nistp256,ecdsa-sha2-nistp384,ecdsa-sha2-nistp521,ssh-ed25519,rsa-sha2-512,rsa-sha2-256,ssh-rsa"
-"""In the order of aria2's libssh2, so that `ssh-host-key-md` means the same one of a server's keys."""
+"""The host key algorithms in the order of aria2's libssh2, so that the option `ssh-host-key-md` refers to the same key of a
+server here as in aria2."""
 
 _BLOCK_BYTES = 16 * 1024
 
 MAX_PENDING_BYTES = 4 * 1024 * 1024
-"""Bytes that may arrive without completing an entry. asyncssh keeps a reply in memory, and real ones have up to 256 KiB."""
+"""The most bytes that may arrive without completing an entry of the listing. asyncssh keeps a whole reply in memory, and real
+replies have up to 256 KiB."""
 
-asyncssh.set_log_level(logging.WARNING)  # it logs every connection with its user
+asyncssh.set_log_level(logging.WARNING)  # asyncssh would log every connection with its user name.
 
 
 class _HostKeyCheck(asyncssh.SSHClient):
-    """Accepts the key with the digest `TYPE=HEX`. Without one, it accepts any key, as aria2 does."""
+    """Accepts only the host key whose digest is `expected` (`TYPE=HEX`).
+
+    If that is empty, it accepts any key, as aria2 does.
+    """
 
     def __init__(self, expected: str) -> None:
         self._algorithm, _, self._digest = expected.lower().replace("-", "").partition("=")
@@ -63,13 +68,15 @@ class _Traffic:
 
 
 async def list_sftp(walk: Walk) -> Listing:
+    """List an SFTP folder with its subfolders, over one SSH connection."""
     session, target, host = walk.session, split(walk.link), name_of_server(walk.link)
     route = await session.network.route(target, session.options, session.local_servers)
     reader, writer = await session.network.open_stream(route, target, session.connect_timeout, session.timeout)
     try:
         with ExitStack() as cleanup:
             cleanup.callback(writer.transport.abort)
-            # asyncssh needs a socket, but the stream may be inside a proxy's TLS. The relay also limits bytes and silence.
+            # asyncssh needs a socket, but the stream may be inside a proxy's TLS, so a socket pair stands in between.
+            # Copying the bytes to it also limits the server's bytes and its silence.
             near, far = map(cleanup.enter_context, socket.socketpair())
             near.setblocking(False)
             traffic = _Traffic(walk)
@@ -86,7 +93,10 @@ async def list_sftp(walk: Walk) -> Listing:
 
 
 async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: float, traffic: _Traffic) -> None:
-    """Pass on the server's bytes. Never returns: asyncssh decides whether the end of the connection is an error."""
+    """Copy the server's bytes to the socket that leads to asyncssh.
+
+    This never returns, because asyncssh must decide whether the end of the connection is an error.
+    """
     loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
         while not reader.at_eof():
@@ -99,7 +109,7 @@ async def _receive(reader: asyncio.StreamReader, near: socket.socket, timeout: f
 
 
 async def _send(near: socket.socket, writer: asyncio.StreamWriter) -> None:
-    """Like `_receive`, for the other direction."""
+    """Copy asyncssh's bytes to the server. Like `_receive`, this never returns."""
     loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
         while block := await loop.sock_recv(near, _BLOCK_BYTES):
@@ -119,7 +129,7 @@ async def _list(walk: Walk, connected: socket.socket, traffic: _Traffic) -> None
         client_factory=partial(_HostKeyCheck, walk.spec.options.get("ssh-host-key-md", "")),
         server_host_key_algs=_HOST_KEYS,
         compression_algs=["none"],
-        # Anybody on the network can add a link, so nothing of the node's owner may be used.
+        # Anybody on the network can add a link, so the SSH keys and settings of the node's owner must not be used.
         known_hosts=([], [], []),
         config=None,
         client_keys=None,
@@ -148,7 +158,8 @@ async def _read_folder(walk: Walk, client: asyncssh.SFTPClient, traffic: _Traffi
                 continue
             own_path = folder.path_of(name.decode(errors="surrogateescape"))
             try:
-                found = await client.stat(path + name) if found.type in (LINK, UNKNOWN) else found
+                if found.type in (LINK, UNKNOWN):
+                    found = await client.stat(path + name)
             except asyncssh.SFTPNoSuchFile:
                 walk.skip(own_path, "listing.no_file", may_hide_files=False)
                 continue
@@ -166,7 +177,10 @@ async def _read_folder(walk: Walk, client: asyncssh.SFTPClient, traffic: _Traffi
 
 
 async def _check_access(client: asyncssh.SFTPClient, folder: bytes) -> None:
-    """OpenSSH shows a folder as empty if the user may read it, but not enter it."""
+    """Raise `SFTPPermissionDenied` if the user may not enter a folder.
+
+    OpenSSH shows a folder as empty if the user may read it, but not enter it.
+    """
     try:
         await client.stat(folder + b".")
     except asyncssh.SFTPError as error:

@@ -21,10 +21,11 @@ from ariacluster_node.sources.paths import clean_path, last_name, problem_of, sh
 from ariacluster_node.system.concurrency import in_turns
 
 MAX_KEPT_CHARS = 400 * MAX_ENTRIES
-"""Limit of all paths and links together."""
+"""The most characters in all paths and links of a listing together."""
 
 MAX_DISPLACED_CHARS = 2_000_000
-"""Limit of the paths and links of files whose name is taken. They wait in memory for the end of the listing."""
+"""The most characters in the paths and links of files whose name is taken. These files wait in memory until the end of the
+listing, when they get a number."""
 
 SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
 """A listing may have this many pages, and one more for so many files. Real pages have about 1,000 files."""
@@ -33,17 +34,17 @@ MAX_VERSION_CHARS = 200
 MAX_REASON_CHARS = 600
 
 MAX_FILE_BYTES = 2**45
-"""A larger size counts as unknown. No usual file system could store the file."""
+"""The size from which a listed size counts as unknown, because no usual file system could store the file."""
 
 
 class Walk:
-    """The listing of a group's folder. Its methods raise `LimitReached`."""
+    """One listing in progress, which collects the files of a group's folder. Its methods raise `LimitReached` at a limit."""
 
     def __init__(self, spec: TaskSpec, session: OriginSession, pages: PageRequests) -> None:
         self.spec, self.link, self.session = spec, spec.urls[0], session
         self.pages = pages
         group = spec.group or GroupSpec()
-        # The files of a quantization can only be chosen among all files.
+        # A group with quantization tags keeps all files for now, because the right ones can be chosen only among all of them.
         self._is_selected = path_patterns.group_selector(GroupSpec() if tags_of(group) else group)
         self._exclusions = [
             path_patterns.matcher(selection.exclude) for selection in path_patterns.selections_of(group)
@@ -54,10 +55,10 @@ class Walk:
     def start_over(self) -> None:
         """Forget all entries."""
         self.entries = EntryTable()
-        """The selected files."""
+        """The files that the group's patterns select, and the skipped entries."""
         self._namesakes = Namesakes(self.entries)
         self.file_count = 0
-        """All files, selected or not."""
+        """The number of all files that were found, selected or not."""
         self._displaced: list[Entry] = []
         self._kept_chars = self._displaced_chars = 0
 
@@ -67,7 +68,7 @@ class Walk:
         return all(excludes(cleaned) for excludes in self._exclusions)
 
     def turn_page(self, token: str) -> None:
-        """Count a further page, by its token or link."""
+        """Count a further page of the listing by its token or link. Raises `LimitReached` if pages repeat or are too many."""
         if hash(token) in self._page_tokens:
             raise LimitReached("listing.endless")
         self._page_tokens.add(hash(token))
@@ -84,20 +85,24 @@ class Walk:
         self._count_chars(len(path) + len(entry.url))
         if self._is_selected(path):
             is_usable = len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable()
-            version, size = entry.version if is_usable else "", valid_size(entry.size)
+            version = entry.version if is_usable else ""
+            size = valid_size(entry.size)
             entry = replace(entry, path=path, size=size, version=version, is_renamed=path != entry.path)
             self._namesakes.note(entry)
             self._place(entry)
 
     def _place(self, entry: Entry) -> None:
-        """Store a file. A path belongs to a folder before a file, and to the file that has this name on the server before one
-        that was renamed. The order of the listing must not matter, or a sync could swap two files."""
+        """Store a file. If its path is taken, one of the two files is set aside to get a number later.
+
+        A folder keeps the path before a file, and a file that has this name on the server before one that was renamed. The
+        order of the listing must not matter, or a sync could swap two files.
+        """
         while taken := self.entries.add(entry):
             if (found := self.entries.find(taken)) is None:
                 if entry.size != 0:  # Some tools mark a folder on S3 with an empty object.
                     self._displace(entry)
                 return
-            other = found[1]
+            other = found.entry
             if other.url == entry.url:
                 self.file_count -= 1
                 return
@@ -130,7 +135,10 @@ class Walk:
                     break
 
     def skip(self, path: str, reason: str, *, may_hide_files: bool = True) -> None:
-        """Note an entry that is left out, by its path as the server has it. `reason` is a message."""
+        """Report an entry that is left out, by its path as the server has it. `reason` is a message.
+
+        `may_hide_files` says that wanted files may be missing because of it, which keeps the group from completing.
+        """
         if path and self.is_excluded(path):
             return
         entry = SkippedEntry(shown(clean_path(path)), shorten(reason, MAX_REASON_CHARS), may_hide_files)
@@ -138,6 +146,7 @@ class Walk:
         self.entries.skip(entry)
 
     def forget_skipped_below(self, path: str) -> None:
+        """Forget the skipped entries inside a folder, whose path is given as the server has it."""
         self.entries.forget_skipped_below(shown(clean_path(path)))
 
     def _count_chars(self, chars: int) -> None:
@@ -146,7 +155,10 @@ class Walk:
             raise LimitReached("listing.too_large")
 
     async def listing(self, source: str, name: str = "", revision: str = "") -> Listing:
-        """Return the result. `name`: by default the last one in the link. Raises `ListingFailed` if there is no file."""
+        """Finish the listing and return it. Raises `ListingFailed` if it has no file.
+
+        `name` is the name for the folder; by default, it is the last name in the link.
+        """
         if not self.file_count:
             if (first := next(self.entries.skipped(), None)) is None:
                 raise ListingFailed("listing.empty")
@@ -166,21 +178,22 @@ class Walk:
 
 
 def describe(entry: SkippedEntry) -> str:
-    """Return a message with the path and the reason."""
+    """Return a message that gives the path of a skipped entry and the reason why it was skipped."""
     return message("group.file_error", path=entry.path, error=entry.reason) if entry.path else entry.reason
 
 
 def valid_size(size: int | None) -> int | None:
+    """Return a size that a server has listed, or None if it is negative or impossibly large."""
     return size if size is not None and 0 <= size < MAX_FILE_BYTES else None
 
 
 def check_count(entries: int) -> None:
-    """Raise `LimitReached` if a listing can't have so many entries."""
+    """Raise `LimitReached` if this is more entries than a listing may have."""
     if entries > MAX_ENTRIES:
         raise LimitReached("listing.too_many", most=MAX_ENTRIES)
 
 
 def check_pages(pages: int, entries: int) -> None:
-    """Raise `LimitReached` if so few entries can't need so many further pages."""
+    """Raise `LimitReached` if a listing has far more pages than its entries need, which suggests that it never ends."""
     if pages > SPARE_PAGES + entries // FILES_PER_PAGE:
         raise LimitReached("listing.endless")

@@ -15,7 +15,7 @@ from ariacluster_node.sources.paths import folder_of
 from ariacluster_node.sources.walk import Walk
 from ariacluster_node.sources.xml_records import has_root, read_records, to_size
 
-# Most servers refuse a greater depth. Nextcloud answers for a share only if a script seems to ask.
+# Most servers refuse a depth above 1. Nextcloud answers for a share only if the request seems to come from JavaScript.
 _HEADERS = {"Depth": "1", "X-Requested-With": "XMLHttpRequest"}
 
 _ROOT, _PROPERTY = "multistatus", "propstat/prop/"
@@ -29,7 +29,7 @@ async def fetch_properties(walk: Walk, url: str) -> Page:
 
 
 def share_address(walk: Walk) -> str:
-    """Return the WebDAV address that the link has if it is a Nextcloud share; empty if it can't be one."""
+    """Return the WebDAV URL for the link if it has the form of a Nextcloud share; else empty."""
     link = split(walk.link)
     if not (found := SHARE.fullmatch(link.path)):
         return ""
@@ -39,21 +39,22 @@ def share_address(walk: Walk) -> str:
 
 
 async def list_share(walk: Walk, first: Page | None = None) -> Listing:
-    """List a Nextcloud share. `first`: its own properties, if they are known."""
+    """List a public Nextcloud share. `first` is the response to PROPFIND for it, if that was requested already."""
     url = share_address(walk)
     await _add_folders(walk, first or await fetch_properties(walk, url))
     return await walk.listing("nextcloud", "".join(names_in(split(url).path)[-1:]))
 
 
 async def list_webdav(walk: Walk, first: Page | None = None) -> Listing:
-    """List a folder. `first`: its own properties, if they are known."""
+    """List a WebDAV folder. `first` is the response to PROPFIND for it, if that was requested already."""
     await _add_folders(walk, first or await fetch_properties(walk, walk.link))
     return await walk.listing("webdav")
 
 
 async def _add_folders(walk: Walk, first: Page) -> None:
     async def read(folder: Folder) -> None:
-        with await fetch_properties(walk, folder.url) if folder.path else first as page:
+        page = await fetch_properties(walk, folder.url) if folder.path else first
+        with page:
             if names_below(names_in(split(folder.url).path), names_in(split(page.url).path)) != []:
                 raise ListingFailed("listing.redirected", host=name_of_server(page.url))
             await _add_children(folder, page, origin_of(walk, first.url))
@@ -67,21 +68,21 @@ async def _add_children(folder: Folder, page: Page, origin: str) -> None:
     async for element, fields in read_records(page.body, _ROOT):
         if element != "response":
             continue
-        # The host doesn't count: behind a reverse proxy, a server names its internal address.
+        # The link's host is ignored: behind a reverse proxy, a server names its internal address.
         link = split(fields.get("href", "").strip())
         path = resolve_path(base, link.path)
         names = names_below(place, names_in(path))
         is_folder = _COLLECTION in fields or path.endswith("/")
         if names != []:
             size = to_size(fields.get(f"{_PROPERTY}getcontentlength", ""))
-            # Apache marks an ETag as weak only while the file is new.
+            # The `W/` of a weak ETag is dropped below, because Apache sends it only while the file is new.
             version = fields.get(f"{_PROPERTY}getetag") or fields.get(f"{_PROPERTY}getlastmodified", "")
-            name = "/".join(names or ["..", path.strip("/")])  # the folder skips a name that leads outside
+            name = "/".join(names or ["..", path.strip("/")])  # `Folder.add` reports a name with `..` as outside.
             url = link_to(origin, f"{path.removesuffix('/')}/" if is_folder else path, link.query)
             folder.add(Child(name, url, is_folder, size, version.strip().removeprefix("W/")))
-        elif " 200" not in fields.get("status", " 200"):  # such as 507 for a listing that the server has cut off
+        elif " 200" not in fields.get("status", " 200"):  # A server sends 507 if it has cut the listing off.
             folder.skip_rest("listing.malformed")
         elif _COLLECTION not in fields and " 200" not in fields.get("propstat/status", " 200"):
-            folder.skip_rest("listing.malformed")  # the server refuses the folder, which would look empty
+            folder.skip_rest("listing.malformed")  # The server refuses the folder, which would look empty otherwise.
         elif not is_folder:
             raise NotAFolder("listing.no_folder")

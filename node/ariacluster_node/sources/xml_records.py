@@ -13,10 +13,10 @@ MAX_DEPTH = 32
 MAX_TEXT_CHARS = 65_536
 
 MAX_RECORD_CHARS = 1_000_000
-"""Limit of the names and texts that are kept for one file."""
+"""The most characters in the element names and texts of one record, which describes one file."""
 
 MAX_NAMES = 10_000
-"""The parser keeps every name of an element or attribute."""
+"""The most distinct names of elements and attributes in a document, because the parser keeps each in memory."""
 
 
 def has_root(head: bytes, name: str) -> bool:
@@ -26,13 +26,14 @@ def has_root(head: bytes, name: str) -> bool:
 
 
 def to_size(text: str) -> int | None:
+    """Return the size in bytes that the text of an element gives; None if it is not a number."""
     return int(text) if re.fullmatch(r"[0-9]{1,18}", text.strip()) else None
 
 
 async def read_records(body: bytes, root: str) -> AsyncIterator[tuple[str, dict[str, str]]]:
-    """Yield each child of the root: its name, and the texts in it by their path below it, without namespaces.
+    """Yield the name of each child of the root element, with the texts inside it by their path: `{"propstat/status": …}`.
 
-    Raises `ListingFailed` unless the document is whole, and has this root and no DTD.
+    Namespaces are left out. Raises `ListingFailed` unless the document is whole, has this `root`, and has no DTD.
     """
     reader, names = _Reader(), dict[str, str]()
     parser = expat.ParserCreate(intern=names)
