@@ -78,7 +78,7 @@ def _plan_group(group: Task, folders: Folders, free: Mapping[str, int]) -> list[
     if group.state is TaskState.DELIVERING and _is_stranded(group, folders):
         return [Retry(group.id)]
     has_keeper = any(copy.folder in folders and not copy.surplus for copy in group.copies)
-    # A target gets another folder when its node is reinstalled.
+    # If a target node was reinstalled, it has a new folder id, and that folder must become a keeper.
     if group.delivery_due and not has_keeper and (named := target_folders(group, folders)):
         return [WantCopy(group.id, folder, CopyJob.DELIVERY) for folder in named]
     stored = stored_folders(group, folders)
@@ -104,7 +104,7 @@ def _is_stranded(task: Task, folders: Folders) -> bool:
 
     That also needs an available node that may run the group.
     """
-    # A copy or a move waits for the node that has the files, because the server may have others by now.
+    # A user's copy or move keeps waiting for the lost node, because the server's files may have changed since.
     is_wanted = any(
         copy.job in (CopyJob.DELIVERY, CopyJob.RULE) and is_awaited_in(copy, folders) for copy in task.copies
     )

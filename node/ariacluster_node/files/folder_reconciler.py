@@ -154,7 +154,7 @@ class FolderReconciler:
             self._running.clear()
 
     def enqueue(self, task_ids: Iterable[str]) -> None:
-        """Have these tasks compared with the folder soon."""
+        """Queue these tasks, so that their files in this folder are soon compared with the cluster's state."""
         if self._started_at is not None:
             self._enqueued.update(dict.fromkeys(task_ids))
             self._wake()

@@ -99,7 +99,7 @@ class GroupCopy:
         for number, row in rows.items():
             if not row.file.name:  # The file has left the group.
                 continue
-            if not row.file.fingerprint:  # The file is not in its place yet. Its row will come again.
+            if not row.file.fingerprint:  # The file is not published yet. Its row is sent again once it is.
                 continue
             if number in own and own[number].path and own[number].changed_at >= row.file.changed_at:
                 self._present_bytes += row.file.size

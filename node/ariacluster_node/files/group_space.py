@@ -83,7 +83,7 @@ class GroupSpace:
     async def _count_needs(self, read_page: ReadPage) -> _Needs:
         group, listing = self._group, self._group.listing
         assert listing is not None
-        # Only a result has the sizes that the listing lacks.
+        # Prefer the result's total, because the listing may not know the sizes of all files.
         needs = _Needs(
             size=group.result.total_bytes if group.result else listing.total_bytes, new_files=listing.file_count
         )

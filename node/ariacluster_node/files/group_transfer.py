@@ -120,7 +120,7 @@ def head_of(group: Task, folder: str) -> Manifest:
     copy = group.copy_in(folder)
     is_keeper = copy is not None and not copy.surplus
     naming = naming_of(group, is_destination=is_keeper, is_temporary=not is_keeper)
-    # The link may contain a token, and other users may be able to read the manifest.
+    # Store only a hash of the link: it may contain a token, and other users may be able to read the manifest.
     source = short_hash([normalize_url(url).rstrip("/") for url in group.spec.urls])
     return Manifest(id=group.id, task=group.id, dir=group.spec.dir, naming=naming, source=source)
 
@@ -251,7 +251,7 @@ class GroupTransfer:
         try:
             folder = posixpath.dirname(posixpath.join(self.head.dir, row.name))
             incoming = await context.files.incoming_folder(self.head.task, folder)
-        except Unavailable:  # Publishing finds the same obstacle, and notes it for this file only.
+        except Unavailable:  # Go on: publishing will hit the same error, and record it for this file only.
             incoming = await context.files.incoming_folder(self.head.task, self._group.spec.path)
         whole = whole_file(row.name, row.size, row.modified, row.digests)
         transfer, source, _ = self._begin(senders, offer.number, whole, incoming, is_complete=True)

@@ -109,7 +109,7 @@ class LocationResources:
         # The error of a job is shown with its transfer instead.
         reason = copy.error if copy.error and not copy.job else copy.damage
         is_only_copy = not any(other.state in HAS_FILES for other in task.copies if other is not copy)
-        # The downloader of a group is surplus from the start. Until the delivery, it stores the files like any other.
+        # The copy on a group's downloader is temporary from the start. Don't show that while it is the only one.
         is_leaving = copy.surplus and not (is_only_copy and task.delivery_due)
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)

@@ -70,7 +70,7 @@ class RunningFile:
 
     async def _next_gap(self, offset: int) -> int:
         """Return the offset of the first missing byte from `offset` on, or the file's length if none is missing."""
-        # There is no detail while the worker publishes the files.
+        # `detail` is None while the worker publishes the files, because aria2 no longer has the download.
         detail = await self._downloader.detail(self._task.id)
         task = self._replica.state.tasks.get(self._task.id)
         if (
@@ -86,7 +86,7 @@ class RunningFile:
         entry = next((file for file in detail.files if file.path == self._entry.path), None) if detail else None
         if detail is None or entry is None:
             return offset
-        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file
+        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file.
             raise self._stopped()
         return next_gap(pieces_of(detail), detail.piece_length, entry, offset)
 

@@ -95,7 +95,7 @@ def node_for_link(task: Task, me: Member, members: Iterable[Member]) -> Member:
     Any node can serve the link, but only while a node with the files is online, too.
     """
     keeping = {copy.folder for copy in task.copies if not copy.surplus and copy.state is not CopyState.DAMAGED}
-    # A link-local address means something only on the machine that has seen it.
+    # Skip link-local addresses (with "%"), which only work on the machine that has seen them.
     others = [member for member in members if member.id != me.id and "%" not in member.address]
     online = [me, *(member for member in others if not (member.lost_since or member.vote_released))]
     holders = [member for member in online if member.folder in keeping]

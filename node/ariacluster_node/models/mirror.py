@@ -298,7 +298,7 @@ async def _obstacle_of(change: Awaitable[None]) -> str:
         await change
     except (NotEnoughSpace, UntrustedHub):
         raise
-    except Conflict:  # Another node was faster.
+    except Conflict:  # Another node has changed the download first.
         return ""
     except AriaClusterError as error:
         return error.message

@@ -66,7 +66,7 @@ With one connection for each file, its bytes arrive in the order in which the pr
 
 
 class UntrustedHub(Unavailable):
-    """The mirror would not use the files that it downloads from this hub; see `genuine_repository`."""
+    """The error that the configured hub is not trusted, so the mirror would not serve its files; see `genuine_repository`."""
 
 
 class _Lacking(NamedTuple):
@@ -268,7 +268,7 @@ class MirrorDownloads:
         So if several nodes add the same commit at once, only the first succeeds.
         """
         state = self.replica.state
-        if self.replica.standalone:  # The cluster may use that id meanwhile.
+        if self.replica.standalone:  # Use a random id, because the cluster may take the derived one meanwhile.
             return token_hex(8)
         seeds = (f"{self.local_node.cluster_id} {spec.urls[0]} {number}" for number in count())
         ids = (blake2b(seed.encode(), digest_size=8).hexdigest() for seed in seeds)

@@ -234,7 +234,7 @@ class CheckedFiles:
         return NotFound("file_error.unknown", node=self._node_name)
 
     async def open_partial(self, task_id: str, path: str) -> LocalFile:
-        """Open a file of a running download; `path` is relative to the folder of its job."""
+        """Open a file of a running download; `path` is relative to the task's data folder, where aria2 writes."""
 
         def open_file() -> int:
             try:

@@ -53,6 +53,6 @@ def _copy(source: Path, copy: Path) -> None:
         else:
             shutil.copyfile(old, new)
     for old, new in copies.items():
-        with suppress(PermissionError):  # Some shares have no permissions. The times are set before them.
+        with suppress(PermissionError):  # Some shares have no permissions. `copystat` has set the times by then.
             shutil.copystat(old, new)
         sync_path(new)

@@ -93,7 +93,7 @@ class DiskAccount:
             reservation.granted += growth
             self._devices[reservation] = device
             if self.ledger and reservation.missing >= MIN_SHARED_BYTES:
-                # Another node may do the same now. Each publishes before it reads again, so at least one sees the other.
+                # Another node may reserve space right now. Each writes the ledger before it reads it, so one sees the other.
                 self._publish(device)
                 needed, available = self._balance(reservation, device, 0)
                 if needed > available and self._has_neighbors and not is_optional:

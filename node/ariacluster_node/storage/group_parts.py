@@ -243,18 +243,18 @@ class PartPublisher:
         if status := self._find_identical(file):
             found = replace(row, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
             if has_owner(target, head.id) and (is_own or owner is None):
-                return found  # Another attempt in this folder was faster.
+                return found  # Another attempt has already published this file here.
             if owner is None and old and old.is_displaced and old.has_entry_of(row):
                 return replace(row, replaces=found.fingerprint)  # The user has undone an edit.
             if owner is None or not is_unchanged(status, owner.file.size, owner.file.modified):
                 return replace(found, is_borrowed=True)
-            # The new claim also keeps a deletion that is due from taking the file away.
+            # Replace a file that no listed task owns. The new claim also protects it from a pending deletion.
             is_vacant = owner.fate is Fate.DELETED or owner.is_left_to(head) or (is_own and not owner.head.task)
             if is_vacant and not (owner.file.is_borrowed or is_used_by_others(head, owners)):
                 return replace(row, replaces=found.fingerprint)
             return replace(found, claim=owner.file.claim, is_borrowed=owner.file.is_borrowed or not is_own)
         if old and old.replaces and old.replaces == fingerprint_of(os.lstat(target)):
-            return replace(row, replaces=old.replaces)  # A crash has interrupted its replacement.
+            return replace(row, replaces=old.replaces)  # A crash has interrupted the file's replacement.
         if replaces := self._publisher.replaceable(row.path, head, own_name=row.name):
             return replace(row, replaces=replaces)
         if not os.path.lexists(target):  # A deletion that was due has just freed the name.

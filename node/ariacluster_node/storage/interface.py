@@ -64,7 +64,7 @@ class StagingFolder(NamedTuple):
 
 
 class OpenRequest(NamedTuple):
-    """The staging folder to open, see `DownloadStorage.open`."""
+    """The arguments of one `DownloadStorage.open`, for opening many staging folders at once."""
 
     task_id: str
     discard_existing: bool
@@ -269,7 +269,7 @@ class Source(Protocol):
 
 
 class Incoming(Protocol):
-    """Where a transfer puts its files, by number. Raises `Unavailable` if the disk fails."""
+    """The place to which a transfer writes its files, by number. The methods raise `Unavailable` if the disk fails."""
 
     async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
         """Create the files that are missing, and return the current length of each. Raises `Unavailable` if they won't fit."""

@@ -26,7 +26,7 @@ class LocalFile:
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes, none only at the end of the file. `Unavailable` if the disk fails."""
-        # In a thread, not with sendfile: on a slow disk that blocks the event loop, which the whole node needs.
+        # Read in a thread, because sendfile would block the event loop, and with it the whole node, on a slow disk.
         return await in_thread("storage.cannot_read", self.pread, offset, length)
 
     def pread(self, offset: int, length: int) -> bytes:

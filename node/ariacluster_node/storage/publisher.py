@@ -152,7 +152,7 @@ class Publisher:
         return results
 
     def finish(self, manifest: Manifest) -> Manifest:
-        """Publish one manifest. Raises `Unavailable`."""
+        """Run the renames of one planned manifest, and return it with its final paths. Raises `Unavailable`."""
         [result] = self.publish_all([manifest])
         if isinstance(result, Unavailable):
             raise result
@@ -417,7 +417,7 @@ def local_paths(paths: Sequence[str], scratch: Path) -> list[str]:
     def accepted(name: str) -> str:
         try:
             (trial / name).mkdir()
-            is_kept = os.listdir(trial) == [name]  # FAT drops a dot at the end
+            is_kept = os.listdir(trial) == [name]  # FAT drops a dot at the end of a name.
             (trial / name).rmdir()
         except OSError as error:
             if error.errno not in _BAD_NAME:

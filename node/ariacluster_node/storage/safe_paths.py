@@ -20,7 +20,7 @@ _OWNER = "user.ariacluster"
 """The extended attribute that names the manifest of a published file."""
 
 DATA = "data"
-"""Where aria2 writes, below the task's folder in the staging folder."""
+"""The name of a task's data folder, in which aria2 writes. It is inside the task's staging folder."""
 
 FAT_TIME_STEP_NS, EXFAT_TIME_STEP_NS = 2_000_000_000, 10_000_000
 """The steps to which FAT and exFAT round modification times. Some drivers round only once the file has left their cache."""
@@ -37,7 +37,7 @@ def parts_of(dir: str) -> tuple[str, ...]:
     pure = PurePosixPath(dir)
     if pure.is_absolute() or ".." in pure.parts or "\0" in dir:
         raise Unavailable("storage.folder_outside", folder=repr(dir))
-    if STAGING in pure.parts:  # each disk has one
+    if STAGING in pure.parts:  # The name is reserved at any depth, because each disk has its own staging folder.
         raise Unavailable("storage.folder_reserved", folder=repr(dir))
     return pure.parts
 
@@ -75,7 +75,7 @@ def open_parent(root: Path, path: str) -> tuple[int, str]:
     """
     *above, name = split_path(path)
     inside = root.resolve()
-    folder = Path(os.path.realpath(inside.joinpath(*above)))  # `resolve` raises RuntimeError for a loop of links
+    folder = Path(os.path.realpath(inside.joinpath(*above)))  # `resolve` would raise RuntimeError for a symlink loop.
     if not folder.is_relative_to(inside) or folder.is_relative_to(inside / STAGING):
         raise _not_regular(root, path)
     descriptor = os.open(inside, _FOLDER)

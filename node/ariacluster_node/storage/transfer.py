@@ -364,7 +364,7 @@ class IncomingFiles(Incoming):
             with open(open_regular(self._folder, str(number)), "rb", buffering=0) as file:
                 digest = block_digests(file.fileno(), size, block, 1)
                 # This makes Linux start writing the block, so that `finish` doesn't have to wait for the whole file.
-                with suppress(OSError, AttributeError):  # macOS lacks the function
+                with suppress(OSError, AttributeError):  # macOS lacks this function.
                     os.posix_fadvise(file.fileno(), block * BLOCK_BYTES, BLOCK_BYTES, os.POSIX_FADV_DONTNEED)
             return digest
 
